@@ -12,9 +12,11 @@ const (
 	MaxPayload   = maxPayload
 	MaxErrorText = maxErrorText
 	TraceMin     = minSizeTraceEvent
-	SettleMin    = minSizeSettleItem
 	SettledMin   = minSizeSettled
 )
+
+// SettleMin is the size of an empty item of a Settle.
+var SettleMin = len((&Settle{Items: make([]SettleItem, 1)}).AppendTo(nil)) - len((&Settle{}).AppendTo(nil))
 
 var (
 	AppendFrame   = appendFrame

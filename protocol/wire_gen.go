@@ -8,8 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/bit"
 )
 
-const minSizeTopicCompact = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *TopicCompact) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -29,10 +27,6 @@ func (m *TopicCompact) decode(r *cursor) {
 	*m = TopicCompact{}
 	m.Partition = r.u32()
 }
-
-const minSizeTopicTrim = 13 // bytes, with empty strings and lists
-
-const minSizePosition = 9 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TopicTrim) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -55,10 +49,6 @@ func (m *TopicTrim) decode(r *cursor) {
 	m.Partition = r.u32()
 	m.To.decode(r)
 }
-
-const minSizeCleanupReply = 4 // bytes, with empty strings and lists
-
-const minSizeCleanupItem = 59 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *CleanupReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -110,10 +100,6 @@ func (m *CleanupReply) decode(r *cursor) {
 	}
 }
 
-const minSizeGroupOffsets = 4 // bytes, with empty strings and lists
-
-const minSizeGroupOffset = 14 // bytes, with empty strings and lists
-
 func (m *groupOffsets) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Positions)))
 	for i := range m.Positions {
@@ -140,8 +126,6 @@ func (m *groupOffsets) decode(r *cursor) {
 	}
 }
 
-const minSizeError = 42 // bytes, with empty strings and lists
-
 func (m *Error) appendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Detail)
 	dst = binary.BigEndian.AppendUint64(dst, m.Actual)
@@ -165,8 +149,6 @@ func (m *Error) decode(r *cursor) {
 	m.Epoch = r.u32()
 	m.Hint = r.str()
 }
-
-const minSizeFilterRecord = 18 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *FilterRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -193,10 +175,6 @@ func (m *FilterRecord) decode(r *cursor) {
 	m.Records = r.u32()
 	m.Passed = r.str()
 }
-
-const minSizeGroupHeld = 6 // bytes, with empty strings and lists
-
-const minSizeGroupPartition = 8 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupHeld) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -233,10 +211,6 @@ func (m *GroupHeld) decode(r *cursor) {
 		itemI.Epoch = r.u32()
 	}
 }
-
-const minSizeGroupAssigned = 6 // bytes, with empty strings and lists
-
-const minSizeGroupStart = 16 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupAssigned) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -275,8 +249,6 @@ func (m *GroupAssigned) decode(r *cursor) {
 		itemI.Committed = r.u64()
 	}
 }
-
-const minSizeGroupJoin = 26 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupJoin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -332,8 +304,6 @@ func (m *GroupJoin) decode(r *cursor) {
 	}
 	m.afterDecode(r)
 }
-
-const minSizeGroupPush = 44 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupPush) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -408,8 +378,6 @@ func (m *GroupPush) decode(r *cursor) {
 	m.afterDecode(r)
 }
 
-const minSizeGroupHeartbeat = 21 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *GroupHeartbeat) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -449,8 +417,6 @@ func (m *GroupHeartbeat) decode(r *cursor) {
 	m.afterDecode(r)
 }
 
-const minSizeGroupReleased = 12 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *GroupReleased) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -486,10 +452,6 @@ func (m *GroupReleased) decode(r *cursor) {
 	m.afterDecode(r)
 }
 
-const minSizeGroupSubscribe = 39 // bytes, with empty strings and lists
-
-const minSizeSubscribe = 33 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *GroupSubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -513,8 +475,6 @@ func (m *GroupSubscribe) decode(r *cursor) {
 	m.Epoch = r.u32()
 	m.Subscribe.decode(r)
 }
-
-const minSizeCommit = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Commit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -555,8 +515,6 @@ func (m *Commit) decode(r *cursor) {
 	}
 }
 
-const minSizeCommitted = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Committed) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -588,8 +546,6 @@ func (m *Committed) decode(r *cursor) {
 		m.Partitions[i] = r.u32()
 	}
 }
-
-const minSizeCommittedReply = 4 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *CommittedReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -626,10 +582,6 @@ func (m *CommittedReply) decode(r *cursor) {
 		itemI.Committed = r.u64()
 	}
 }
-
-const minSizeSeek = 8 // bytes, with empty strings and lists
-
-const minSizeOffsetsItem = 13 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Seek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -669,10 +621,6 @@ func (m *Seek) decode(r *cursor) {
 	}
 }
 
-const minSizeSeekReply = 4 // bytes, with empty strings and lists
-
-const minSizeSeekItem = 20 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SeekReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -709,8 +657,6 @@ func (m *SeekReply) decode(r *cursor) {
 	}
 }
 
-const minSizeOwnerRecord = 16 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *OwnerRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -736,8 +682,6 @@ func (m *OwnerRecord) decode(r *cursor) {
 	m.Epoch = r.u32()
 	m.Instance = r.str()
 }
-
-const minSizeGroupSummary = 23 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupSummary) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -768,8 +712,6 @@ func (m *GroupSummary) decode(r *cursor) {
 	m.Partitions = r.u32()
 	m.Epoch = r.u64()
 }
-
-const minSizeGroupListReply = 5 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -805,8 +747,6 @@ func (m *GroupListReply) decode(r *cursor) {
 	}
 }
 
-const minSizeGroupDescribe = 18 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *GroupDescribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -832,12 +772,6 @@ func (m *GroupDescribe) decode(r *cursor) {
 	m.Partition = r.u32()
 	m.Limit = r.u32()
 }
-
-const minSizeGroupInfo = 80 // bytes, with empty strings and lists
-
-const minSizeGroupMember = 45 // bytes, with empty strings and lists
-
-const minSizeGroupOwnership = 59 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *GroupInfo) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -937,8 +871,6 @@ func (m *GroupInfo) decode(r *cursor) {
 	}
 }
 
-const minSizeGroupDeleted = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *GroupDeleted) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -958,12 +890,6 @@ func (m *GroupDeleted) decode(r *cursor) {
 	*m = GroupDeleted{}
 	m.Partitions = r.u32()
 }
-
-const minSizePoolSubscribe = 54 // bytes, with empty strings and lists
-
-const minSizeQueueSubscribe = 38 // bytes, with empty strings and lists
-
-const minSizeSubscriptionSpec = 18 // bytes, with empty strings and lists
 
 const minSizeSetting = 10 // bytes, with empty strings and lists
 
@@ -990,8 +916,6 @@ func (m *PoolSubscribe) decode(r *cursor) {
 	m.Lease = r.u64()
 	m.Offset = r.u64()
 }
-
-const minSizePoolStatus = 21 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *PoolStatus) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1032,8 +956,6 @@ func (m *Position) decode(r *cursor) {
 	m.afterDecode(r)
 }
 
-const minSizeBacklog = 36 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Backlog) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1066,8 +988,6 @@ func (m *Backlog) decode(r *cursor) {
 	m.Group = r.str()
 }
 
-const minSizeProducerInit = 18 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ProducerInit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1092,8 +1012,6 @@ func (m *ProducerInit) decode(r *cursor) {
 	m.Claim = r.u64()
 }
 
-const minSizeProducerInitReply = 10 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ProducerInitReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1116,8 +1034,6 @@ func (m *ProducerInitReply) decode(r *cursor) {
 	m.Epoch = r.u16()
 }
 
-const minSizeProducerClose = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ProducerClose) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1137,8 +1053,6 @@ func (m *ProducerClose) decode(r *cursor) {
 	*m = ProducerClose{}
 	m.ProducerID = r.u64()
 }
-
-const minSizeProducerRecord = 18 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ProducerRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1194,8 +1108,6 @@ func (m *QueueSubscribe) decode(r *cursor) {
 	m.Spec.decode(r)
 }
 
-const minSizeQueueSubscribeReply = 25 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *QueueSubscribeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1226,8 +1138,6 @@ func (m *QueueSubscribeReply) decode(r *cursor) {
 	m.Epoch = r.u32()
 }
 
-const minSizeGrant = 22 // bytes, with empty strings and lists
-
 func (m *Grant) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Lease)
 	dst = binary.BigEndian.AppendUint64(dst, m.Base)
@@ -1243,10 +1153,6 @@ func (m *Grant) decode(r *cursor) {
 	m.Records = r.u32()
 	m.Attempt = r.u16()
 }
-
-const minSizeSettle = 8 // bytes, with empty strings and lists
-
-const minSizeSettleItem = 27 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Settle) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1293,10 +1199,6 @@ func (m *Settle) decode(r *cursor) {
 	}
 }
 
-const minSizeSettleReply = 4 // bytes, with empty strings and lists
-
-const minSizeSettleRefusal = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SettleReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1334,8 +1236,6 @@ func (m *SettleReply) decode(r *cursor) {
 	}
 }
 
-const minSizePeek = 19 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Peek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1363,10 +1263,6 @@ func (m *Peek) decode(r *cursor) {
 	m.From = r.u64()
 	m.Limit = r.u32()
 }
-
-const minSizePeekReply = 12 // bytes, with empty strings and lists
-
-const minSizePeekItem = 29 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *PeekReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1411,8 +1307,6 @@ func (m *PeekReply) decode(r *cursor) {
 		itemI.Holder = r.str()
 	}
 }
-
-const minSizeLeaseRecord = 26 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *LeaseRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1504,8 +1398,6 @@ func (m *SettleRecord) decode(r *cursor) {
 	m.afterDecode(r)
 }
 
-const minSizeSubscriptionRecord = 39 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscriptionRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1534,8 +1426,6 @@ func (m *SubscriptionRecord) decode(r *cursor) {
 	m.Spec.decode(r)
 }
 
-const minSizeCancelRecord = 16 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *CancelRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1557,8 +1447,6 @@ func (m *CancelRecord) decode(r *cursor) {
 	m.Index = r.u64()
 	m.Due = r.u64()
 }
-
-const minSizeTrimRecord = 24 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TrimRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1584,8 +1472,6 @@ func (m *TrimRecord) decode(r *cursor) {
 	m.Explicit = r.u64()
 }
 
-const minSizeSubscriptionRewind = 15 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscriptionRewind) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1610,8 +1496,6 @@ func (m *SubscriptionRewind) decode(r *cursor) {
 	m.To.decode(r)
 }
 
-const minSizeRewindWithdraw = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RewindWithdraw) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1633,8 +1517,6 @@ func (m *RewindWithdraw) decode(r *cursor) {
 	m.Partition = r.u32()
 	m.Name = r.str()
 }
-
-const minSizeRewindRecord = 38 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RewindRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1666,8 +1548,6 @@ func (m *RewindRecord) decode(r *cursor) {
 	m.At = r.u64()
 }
 
-const minSizeScheduleTicket = 20 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ScheduleTicket) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1692,8 +1572,6 @@ func (m *ScheduleTicket) decode(r *cursor) {
 	m.Due = r.u64()
 }
 
-const minSizeScheduleReply = 1 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ScheduleReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1713,8 +1591,6 @@ func (m *ScheduleReply) decode(r *cursor) {
 	*m = ScheduleReply{}
 	m.Done = r.u8() != 0
 }
-
-const minSizeScheduleList = 26 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ScheduleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1743,10 +1619,6 @@ func (m *ScheduleList) decode(r *cursor) {
 	m.Limit = r.u32()
 	m.Flags = r.u16()
 }
-
-const minSizeScheduleListReply = 33 // bytes, with empty strings and lists
-
-const minSizeScheduleItem = 28 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ScheduleListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1812,8 +1684,6 @@ func (m *ScheduleListReply) decode(r *cursor) {
 	}
 }
 
-const minSizeHello = 18 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Hello) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1843,8 +1713,6 @@ func (m *Hello) decode(r *cursor) {
 	m.Client = r.str()
 	m.ClientVersion = r.str()
 }
-
-const minSizeHelloReply = 47 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *HelloReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1886,8 +1754,6 @@ func (m *HelloReply) decode(r *cursor) {
 	m.ServerVersion = r.str()
 }
 
-const minSizeOpen = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Open) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -1909,8 +1775,6 @@ func (m *Open) decode(r *cursor) {
 	m.Partition = r.u32()
 	m.Flags = r.u8()
 }
-
-const minSizeOpenReply = 33 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *OpenReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1943,10 +1807,6 @@ func (m *OpenReply) decode(r *cursor) {
 	m.Start = r.u64()
 	m.End = r.u64()
 }
-
-const minSizeStats = 4 // bytes, with empty strings and lists
-
-const minSizeStat = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Stats) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -2043,8 +1903,6 @@ func (m *Subscribe) decode(r *cursor) {
 	m.Credit = r.u64()
 }
 
-const minSizeSubscribeReply = 28 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscribeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2071,8 +1929,6 @@ func (m *SubscribeReply) decode(r *cursor) {
 	m.Epoch = r.u32()
 }
 
-const minSizeUnsubscribe = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Unsubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2092,8 +1948,6 @@ func (m *Unsubscribe) decode(r *cursor) {
 	*m = Unsubscribe{}
 	m.Subscription = r.u32()
 }
-
-const minSizeOffsets = 4 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Offsets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -2128,10 +1982,6 @@ func (m *Offsets) decode(r *cursor) {
 		itemI.Position.decode(r)
 	}
 }
-
-const minSizeOffsetsReply = 4 // bytes, with empty strings and lists
-
-const minSizePartitionOffsets = 42 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *OffsetsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -2177,8 +2027,6 @@ func (m *OffsetsReply) decode(r *cursor) {
 	}
 }
 
-const minSizeSubscriptionName = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscriptionName) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2201,8 +2049,6 @@ func (m *SubscriptionName) decode(r *cursor) {
 	m.Partition = r.u32()
 }
 
-const minSizeSubscriptionPurge = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscriptionPurge) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2224,8 +2070,6 @@ func (m *SubscriptionPurge) decode(r *cursor) {
 	m.Partition = r.u32()
 	m.Name = r.str()
 }
-
-const minSizeQueueCounts = 56 // bytes, with empty strings and lists
 
 func (m *QueueCounts) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Accepted)
@@ -2307,8 +2151,6 @@ func (m *SubscriptionInfo) decode(r *cursor) {
 	}
 }
 
-const minSizeSubscriptionList = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *SubscriptionList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2376,12 +2218,6 @@ func (m *SubscriptionSpec) Decode(src []byte) error {
 	m.decode(&r)
 	return r.done("SUBSCRIPTION_CREATE")
 }
-
-const minSizeTopicInfo = 34 // bytes, with empty strings and lists
-
-const minSizePartitionInfo = 49 // bytes, with empty strings and lists
-
-const minSizePartitionHold = 43 // bytes, with empty strings and lists
 
 // Decode reads the message from src.
 func (m *TopicInfo) Decode(src []byte) error {
@@ -2464,8 +2300,6 @@ func (m *TopicInfo) decode(r *cursor) {
 	m.ArchivedBytes = r.u64()
 }
 
-const minSizeTopicList = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *TopicList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -2487,10 +2321,6 @@ func (m *TopicList) decode(r *cursor) {
 	m.After = r.str()
 	m.Limit = r.u32()
 }
-
-const minSizeTopicListReply = 5 // bytes, with empty strings and lists
-
-const minSizeTopicSummary = 30 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TopicListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -2533,8 +2363,6 @@ func (m *TopicListReply) decode(r *cursor) {
 		itemI.Records = r.u64()
 	}
 }
-
-const minSizeTrace = 39 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Trace) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

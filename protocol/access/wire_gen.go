@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeAuth = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Auth) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -32,8 +30,6 @@ func (m *Auth) decode(r *protocol.Fields) {
 	m.Mechanism = r.Str()
 	m.Data = r.Str()
 }
-
-const minSizeAuthReply = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *AuthReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -60,8 +56,6 @@ func (m *AuthReply) decode(r *protocol.Fields) {
 	m.User = r.Str()
 	m.Roles = Roles(r.U8())
 }
-
-const minSizeScramPut = 12 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ScramPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -91,12 +85,6 @@ func (m *ScramPut) decode(r *protocol.Fields) {
 	m.ServerKey = r.Str()
 }
 
-const minSizeUserDefine = 48 // bytes, with empty strings and lists
-
-const minSizeUserPut = 36 // bytes, with empty strings and lists
-
-const minSizeQuotas = 24 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *UserDefine) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -118,10 +106,6 @@ func (m *UserDefine) decode(r *protocol.Fields) {
 	m.Keys.decode(r)
 	m.User.decode(r)
 }
-
-const minSizeScramListReply = 5 // bytes, with empty strings and lists
-
-const minSizeScramUser = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ScramListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -160,10 +144,6 @@ func (m *ScramListReply) decode(r *protocol.Fields) {
 		itemI.SHA512 = r.U32()
 	}
 }
-
-const minSizeRuleEdit = 11 // bytes, with empty strings and lists
-
-const minSizeRule = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RuleEdit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -219,8 +199,6 @@ func (m *Rule) decode(r *protocol.Fields) {
 	m.Rights = Rights(r.U16())
 }
 
-const minSizeRuleList = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RuleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -240,8 +218,6 @@ func (m *RuleList) decode(r *protocol.Fields) {
 	*m = RuleList{}
 	m.Skip = r.U32()
 }
-
-const minSizeRuleListReply = 5 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RuleListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -277,8 +253,6 @@ func (m *RuleListReply) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeRuleCheck = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RuleCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -303,8 +277,6 @@ func (m *RuleCheck) decode(r *protocol.Fields) {
 	m.Name = r.Str()
 }
 
-const minSizeRuleCheckReply = 3 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RuleCheckReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -326,10 +298,6 @@ func (m *RuleCheckReply) decode(r *protocol.Fields) {
 	m.Allowed = r.U8() != 0
 	m.Reason = r.Str()
 }
-
-const minSizeRuleChange = 5 // bytes, with empty strings and lists
-
-const minSizeHostRule = 12 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RuleChange) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -367,8 +335,6 @@ func (m *RuleChange) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeRulePage = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RulePage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -404,8 +370,6 @@ func (m *RulePage) decode(r *protocol.Fields) {
 		itemI.Rule.decode(r)
 	}
 }
-
-const minSizeHostCheck = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *HostCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -467,10 +431,6 @@ func (m *UserPut) decode(r *protocol.Fields) {
 	m.Quotas.Topics = r.U32()
 }
 
-const minSizeUserInfo = 40 // bytes, with empty strings and lists
-
-const minSizeTokenInfo = 18 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *UserInfo) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -523,8 +483,6 @@ func (m *UserInfo) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeUserListReply = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *UserListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -558,8 +516,6 @@ func (m *UserListReply) decode(r *protocol.Fields) {
 		itemI.decode(r)
 	}
 }
-
-const minSizeTokenPut = 12 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TokenPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -6,8 +6,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeJsonReply = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *jsonReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 

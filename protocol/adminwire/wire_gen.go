@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeBackupRequest = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *BackupRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -42,8 +40,6 @@ func (m *BackupRequest) decode(r *protocol.Fields) {
 		m.Topics[i] = r.Str()
 	}
 }
-
-const minSizeBackup = 28 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Backup) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -81,8 +77,6 @@ func (m *Backup) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeBackupRead = 29 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *BackupRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -111,8 +105,6 @@ func (m *BackupRead) decode(r *protocol.Fields) {
 	m.Position = r.U64()
 }
 
-const minSizeBackupData = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *BackupData) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -132,8 +124,6 @@ func (m *BackupData) decode(r *protocol.Fields) {
 	*m = BackupData{}
 	m.Data = r.Str()
 }
-
-const minSizeChange = 9 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Change) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -161,8 +151,6 @@ func (m *Change) decode(r *protocol.Fields) {
 	m.To = r.Str()
 }
 
-const minSizeChangeReply = 3 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ChangeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -185,8 +173,6 @@ func (m *ChangeReply) decode(r *protocol.Fields) {
 	m.Changed = r.U8() != 0
 }
 
-const minSizeConfig = 1 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Config) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -206,8 +192,6 @@ func (m *Config) decode(r *protocol.Fields) {
 	*m = Config{}
 	m.Reload = r.U8() != 0
 }
-
-const minSizeKey = 9 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Key) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -236,8 +220,6 @@ func (m *Key) decode(r *protocol.Fields) {
 	m.Origin = r.Str()
 	m.Restart = r.U8() != 0
 }
-
-const minSizeConfigReply = 8 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ConfigReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -283,8 +265,6 @@ func (m *ConfigReply) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeConnsList = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ConnsList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -304,8 +284,6 @@ func (m *ConnsList) decode(r *protocol.Fields) {
 	*m = ConnsList{}
 	m.After = r.U64()
 }
-
-const minSizeConn = 78 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Conn) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -359,8 +337,6 @@ func (m *Conn) decode(r *protocol.Fields) {
 	m.Unanswered = r.U32()
 }
 
-const minSizeConnsReply = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ConnsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -395,8 +371,6 @@ func (m *ConnsReply) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeKill = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Kill) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -417,8 +391,6 @@ func (m *Kill) decode(r *protocol.Fields) {
 	m.ID = r.U64()
 }
 
-const minSizeDrain = 1 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Drain) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -438,8 +410,6 @@ func (m *Drain) decode(r *protocol.Fields) {
 	*m = Drain{}
 	m.Begin = r.U8() != 0
 }
-
-const minSizeDrainReply = 25 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *DrainReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -471,8 +441,6 @@ func (m *DrainReply) decode(r *protocol.Fields) {
 	m.LeftMillis = r.U64()
 }
 
-const minSizeHealth = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Health) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -494,12 +462,6 @@ func (m *Health) decode(r *protocol.Fields) {
 	m.Topic = r.Str()
 	m.After = r.Str()
 }
-
-const minSizeHealthReply = 9 // bytes, with empty strings and lists
-
-const minSizeHealthProblem = 6 // bytes, with empty strings and lists
-
-const minSizeTopicHealth = 4 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *HealthReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -555,8 +517,6 @@ func (m *HealthReply) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeLogLevel = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *LogLevel) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -578,8 +538,6 @@ func (m *LogLevel) decode(r *protocol.Fields) {
 	m.Level = r.Str()
 	m.Millis = r.U32()
 }
-
-const minSizeLogLevelReply = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *LogLevelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -607,8 +565,6 @@ func (m *LogLevelReply) decode(r *protocol.Fields) {
 	m.LeftMillis = r.U32()
 }
 
-const minSizeLogLines = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *LogLines) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -628,8 +584,6 @@ func (m *LogLines) decode(r *protocol.Fields) {
 	*m = LogLines{}
 	m.After = r.U64()
 }
-
-const minSizeLogLinesReply = 13 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *LogLinesReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -664,8 +618,6 @@ func (m *LogLinesReply) decode(r *protocol.Fields) {
 		m.Lines[i] = r.Str()
 	}
 }
-
-const minSizeReplicaPage = 5 // bytes, with empty strings and lists
 
 const minSizeTopicReplicas = 14 // bytes, with empty strings and lists
 
@@ -725,8 +677,6 @@ func (m *ReplicaPage) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeRestoreBegin = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RestoreBegin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -763,8 +713,6 @@ func (m *RestoreBegin) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeRestoreID = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RestoreID) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -784,8 +732,6 @@ func (m *RestoreID) decode(r *protocol.Fields) {
 	*m = RestoreID{}
 	m.Restore = r.U64()
 }
-
-const minSizeRestoreStep = 19 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RestoreStep) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -813,8 +759,6 @@ func (m *RestoreStep) decode(r *protocol.Fields) {
 	m.Data = r.Str()
 }
 
-const minSizeEncodedStatus = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *encodedStatus) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -835,12 +779,6 @@ func (m *encodedStatus) decode(r *protocol.Fields) {
 	m.JSON = r.Str()
 }
 
-const minSizeRoutes = 24 // bytes, with empty strings and lists
-
-const minSizeRouteNode = 13 // bytes, with empty strings and lists
-
-const minSizeEncodedRoute = 9 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Routes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -850,8 +788,6 @@ func (m *Routes) Decode(src []byte) error {
 	m.decode(&r)
 	return r.Done("ROUTES reply")
 }
-
-const minSizeEncodedRoutes = 24 // bytes, with empty strings and lists
 
 func (m *encodedRoutes) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Self)
@@ -913,8 +849,6 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeStatusRequest = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *StatusRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -935,8 +869,6 @@ func (m *StatusRequest) decode(r *protocol.Fields) {
 	m.From = r.U32()
 }
 
-const minSizeStatusReply = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *StatusReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -956,8 +888,6 @@ func (m *StatusReply) decode(r *protocol.Fields) {
 	*m = StatusReply{}
 	m.JSON = r.Str()
 }
-
-const minSizeTransfer = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Transfer) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -980,8 +910,6 @@ func (m *Transfer) decode(r *protocol.Fields) {
 	m.Partition = r.U32()
 	m.To = r.Str()
 }
-
-const minSizeVerifyRequest = 21 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *VerifyRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -1008,8 +936,6 @@ func (m *VerifyRequest) decode(r *protocol.Fields) {
 	m.To = r.U64()
 	m.Wait = r.U8() != 0
 }
-
-const minSizeVerifyReply = 2 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *verifyReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeRequest = 8 // bytes, with empty strings and lists
-
 func (m *Request) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
@@ -26,8 +24,6 @@ func (m *Request) decode(r *protocol.Fields) {
 	m.Args = r.Str()
 	m.Scope = r.Str()
 }
-
-const minSizeReply = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Reply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -50,10 +46,6 @@ func (m *Reply) decode(r *protocol.Fields) {
 	m.Handle = r.U32()
 	m.Scope = r.Str()
 }
-
-const minSizeScope = 23 // bytes, with empty strings and lists
-
-const minSizeEnd = 17 // bytes, with empty strings and lists
 
 func (m *Scope) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))

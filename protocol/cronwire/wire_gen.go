@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeSpec = 16 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Spec) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -48,8 +46,6 @@ func (m *Spec) decode(r *protocol.Fields) {
 	m.HasValue = r.U8() != 0
 	m.Value = r.Str()
 }
-
-const minSizeInfo = 60 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Info) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -99,8 +95,6 @@ func (m *Info) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizePutReply = 62 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *PutReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -125,8 +119,6 @@ func (m *PutReply) decode(r *protocol.Fields) {
 	m.Info.decode(r)
 }
 
-const minSizeList = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -150,8 +142,6 @@ func (m *List) decode(r *protocol.Fields) {
 	m.After = r.Str()
 	m.Times = r.U32()
 }
-
-const minSizeListReply = 5 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -187,8 +177,6 @@ func (m *ListReply) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizePause = 3 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Pause) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -211,8 +199,6 @@ func (m *Pause) decode(r *protocol.Fields) {
 	m.Paused = r.U8() != 0
 }
 
-const minSizeDelete = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Delete) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -232,8 +218,6 @@ func (m *Delete) decode(r *protocol.Fields) {
 	*m = Delete{}
 	m.Name = r.Str()
 }
-
-const minSizeRecord = 26 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Record) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -260,8 +244,6 @@ func (m *Record) decode(r *protocol.Fields) {
 	m.After = r.U64()
 	m.Spec.decode(r)
 }
-
-const minSizeFireRecord = 30 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *FireRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -291,8 +273,6 @@ func (m *FireRecord) decode(r *protocol.Fields) {
 	m.Partition = r.U32()
 }
 
-const minSizeDeclaration = 25 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Declaration) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -316,8 +296,6 @@ func (m *Declaration) decode(r *protocol.Fields) {
 	m.Revision = r.U64()
 	m.Remove = r.U8() != 0
 }
-
-const minSizeDeclareReply = 70 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *DeclareReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -9,10 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeDeadSteps = 12 // bytes, with empty strings and lists
-
-const minSizeDeath = 24 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *DeadSteps) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -53,12 +49,6 @@ func (m *DeadSteps) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizePage = 5 // bytes, with empty strings and lists
-
-const minSizeEncodedOpen = 80 // bytes, with empty strings and lists
-
-const minSizeCursor = 28 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Page) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -68,8 +58,6 @@ func (m *Page) Decode(src []byte) error {
 	m.decode(&r)
 	return r.Done("JOB_FLOWS reply")
 }
-
-const minSizeList = 38 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -102,8 +90,6 @@ func (m *List) decode(r *protocol.Fields) {
 	m.After.Offset = r.U64()
 	m.Limit = r.U32()
 }
-
-const minSizeEncodedPage = 5 // bytes, with empty strings and lists
 
 func (m *encodedPage) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))

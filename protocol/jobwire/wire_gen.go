@@ -9,10 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeBranches = 55 // bytes, with empty strings and lists
-
-const minSizeQueue = 14 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Branches) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -50,10 +46,6 @@ func (m *Branches) decode(r *protocol.Fields) {
 	m.From = r.U32()
 	m.Skim = r.U8() != 0
 }
-
-const minSizeBranchesPage = 30 // bytes, with empty strings and lists
-
-const minSizeLink = 52 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *BranchesPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -99,8 +91,6 @@ func (m *BranchesPage) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeDelayedRead = 16 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *DelayedRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -124,8 +114,6 @@ func (m *DelayedRead) decode(r *protocol.Fields) {
 	m.Index = r.U64()
 	m.From = r.U32()
 }
-
-const minSizeDetails = 79 // bytes, with empty strings and lists
 
 func (m *Details) appendTo(dst []byte) []byte {
 	dst = append(dst, 0)
@@ -191,8 +179,6 @@ func (m *Link) decode(r *protocol.Fields) {
 	m.Serial = r.U64()
 }
 
-const minSizeFind = 34 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Find) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -223,8 +209,6 @@ func (m *Find) decode(r *protocol.Fields) {
 	m.Serial = r.U64()
 }
 
-const minSizePosition = 16 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Position) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -246,8 +230,6 @@ func (m *Position) decode(r *protocol.Fields) {
 	m.Offset = r.U64()
 	m.Ticket = r.U64()
 }
-
-const minSizeParts = 31 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Parts) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -280,12 +262,6 @@ func (m *Parts) decode(r *protocol.Fields) {
 	m.Skip = r.U32()
 	m.Limit = r.U32()
 }
-
-const minSizePartsPage = 8 // bytes, with empty strings and lists
-
-const minSizeFinding = 136 // bytes, with empty strings and lists
-
-const minSizeStatus = 41 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *PartsPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -321,8 +297,6 @@ func (m *PartsPage) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeResultRead = 34 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ResultRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -353,8 +327,6 @@ func (m *ResultRead) decode(r *protocol.Fields) {
 	m.From = r.U32()
 }
 
-const minSizeResultPage = 2 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *ResultPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -374,8 +346,6 @@ func (m *ResultPage) decode(r *protocol.Fields) {
 	*m = ResultPage{}
 	m.Data = r.Str()
 }
-
-const minSizeSelection = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Selection) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -410,10 +380,6 @@ func (m *Selection) decode(r *protocol.Fields) {
 		m.Offsets[i] = r.U64()
 	}
 }
-
-const minSizeReport = 4 // bytes, with empty strings and lists
-
-const minSizeItem = 4 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Report) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -451,8 +417,6 @@ func (m *Report) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeDelayedPeek = 24 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *DelayedPeek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -478,8 +442,6 @@ func (m *DelayedPeek) decode(r *protocol.Fields) {
 	m.Index = r.U64()
 	m.Limit = r.U32()
 }
-
-const minSizeDelayedPage = 5 // bytes, with empty strings and lists
 
 const minSizeDelayed = 34 // bytes, with empty strings and lists
 
@@ -536,10 +498,6 @@ func (m *DelayedPage) decode(r *protocol.Fields) {
 		itemI.Value = r.Str()
 	}
 }
-
-const minSizeLookups = 19 // bytes, with empty strings and lists
-
-const minSizeSelector = 18 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Lookups) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -605,8 +563,6 @@ func (m *Finding) decode(r *protocol.Fields) {
 	m.Details.decode(r)
 }
 
-const minSizeFindings = 4 // bytes, with empty strings and lists
-
 // Decode reads the message from src.
 func (m *Findings) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
@@ -645,8 +601,6 @@ func (m *Findings) decode(r *protocol.Fields) {
 	m.afterDecode(r)
 }
 
-const minSizeOtherReaders = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *OtherReaders) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -669,8 +623,6 @@ func (m *OtherReaders) decode(r *protocol.Fields) {
 	m.Name = r.Str()
 }
 
-const minSizeReaders = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Readers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -692,8 +644,6 @@ func (m *Readers) decode(r *protocol.Fields) {
 	m.Subscription = r.Str()
 	m.Group = r.Str()
 }
-
-const minSizeLookup = 32 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Lookup) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -761,8 +711,6 @@ func (m *Status) decode(r *protocol.Fields) {
 	m.TopicID = r.U64()
 }
 
-const minSizeWatch = 26 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Watch) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -790,10 +738,6 @@ func (m *Watch) decode(r *protocol.Fields) {
 	m.Cursor = r.U64()
 	m.HoldMillis = r.U32()
 }
-
-const minSizeChanges = 13 // bytes, with empty strings and lists
-
-const minSizeChange = 17 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Changes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

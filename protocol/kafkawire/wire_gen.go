@@ -8,8 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeRecordTimesRequest = 20 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RecordTimesRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -33,10 +31,6 @@ func (m *RecordTimesRequest) decode(r *protocol.Fields) {
 	m.From = r.U64()
 	m.To = r.U64()
 }
-
-const minSizeRecordTimesPage = 12 // bytes, with empty strings and lists
-
-const minSizeRecordTime = 16 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *RecordTimesPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

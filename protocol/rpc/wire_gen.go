@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-const minSizePreflight = 6 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Preflight) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -34,8 +32,6 @@ func (m *Preflight) decode(r *protocol.Fields) {
 	m.Flags = r.U16()
 	m.Args = r.Str()
 }
-
-const minSizePreflightReply = 12 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *PreflightReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizePut = 3 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Put) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -32,8 +30,6 @@ func (m *Put) decode(r *protocol.Fields) {
 	m.Warn = r.U8() != 0
 	m.Document = r.Str()
 }
-
-const minSizeGet = 4 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Get) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -91,8 +87,6 @@ func (m *Info) decode(r *protocol.Fields) {
 	m.Document = r.Str()
 }
 
-const minSizePutReply = 34 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *PutReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -114,8 +108,6 @@ func (m *PutReply) decode(r *protocol.Fields) {
 	m.Changed = r.U8() != 0
 	m.Info.decode(r)
 }
-
-const minSizeListReply = 5 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

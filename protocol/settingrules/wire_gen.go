@@ -9,8 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeRemovalQuery = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *RemovalQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -46,8 +44,6 @@ func (m *RemovalQuery) decode(r *protocol.Fields) {
 		itemI.Value = r.U64()
 	}
 }
-
-const minSizeRemoval = 33 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Removal) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -85,8 +81,6 @@ func (m *Removal) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeCompactionInquiry = 5 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *CompactionInquiry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -108,8 +102,6 @@ func (m *CompactionInquiry) decode(r *protocol.Fields) {
 	m.Partition = r.U32()
 	m.Sealed = r.U8() != 0
 }
-
-const minSizeCompactionExplanation = 16 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *CompactionExplanation) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -147,8 +139,6 @@ func (m *CompactionExplanation) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeLabel = 4 // bytes, with empty strings and lists
-
 func (m *sortedLabels) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len((*m))))
 	for i := range *m {
@@ -172,8 +162,6 @@ func (m *sortedLabels) decode(r *protocol.Fields) {
 		itemI.Value = r.Str()
 	}
 }
-
-const minSizeLabelChange = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *LabelChange) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -209,8 +197,6 @@ func (m *LabelChange) decode(r *protocol.Fields) {
 	m.Set.decode(r)
 }
 
-const minSizeLabelReply = 12 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *LabelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -232,8 +218,6 @@ func (m *LabelReply) decode(r *protocol.Fields) {
 	m.Created = r.U64()
 	m.Labels.decode(r)
 }
-
-const minSizeTopicDefinition = 12 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TopicDefinition) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -282,8 +266,6 @@ func (m *TopicDefinition) decode(r *protocol.Fields) {
 	}
 	m.Set.decode(r)
 }
-
-const minSizeTopicLabelReply = 8 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *TopicLabelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

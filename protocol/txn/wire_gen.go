@@ -11,10 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeStatus = 43 // bytes, with empty strings and lists
-
-const minSizeProducer = 10 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Status) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -49,8 +45,6 @@ func (m *Status) decode(r *protocol.Fields) {
 	m.Changed = int64(r.U64())
 }
 
-const minSizeList = 7 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -74,8 +68,6 @@ func (m *List) decode(r *protocol.Fields) {
 	m.After = r.Str()
 	m.OpenOnly = r.U8() != 0
 }
-
-const minSizeListing = 11 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Listing) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -115,8 +107,6 @@ func (m *Listing) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeDescribe = 4 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Describe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -136,10 +126,6 @@ func (m *Describe) decode(r *protocol.Fields) {
 	*m = Describe{}
 	m.Skip = r.U32()
 }
-
-const minSizeDescription = 51 // bytes, with empty strings and lists
-
-const minSizePartition = 6 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Description) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -179,8 +165,6 @@ func (m *Description) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeForce = 25 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Force) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -209,8 +193,6 @@ func (m *Force) decode(r *protocol.Fields) {
 	m.Commit = r.U8() != 0
 }
 
-const minSizeCall = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Call) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -238,8 +220,6 @@ func (m *Call) decode(r *protocol.Fields) {
 	m.Args = r.Take(int(r.U16()))
 }
 
-const minSizeInquiry = 24 // bytes, with empty strings and lists
-
 const minSizeTarget = 14 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
@@ -263,8 +243,6 @@ func (m *Inquiry) decode(r *protocol.Fields) {
 	m.Producer.decode(r)
 	m.In.decode(r)
 }
-
-const minSizeInquiryReply = 1 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *InquiryReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -307,8 +285,6 @@ func (m *Ends) decode(r *protocol.Fields) {
 	m.Visible = r.U64()
 }
 
-const minSizeBegin = 20 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Begin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -332,8 +308,6 @@ func (m *Begin) decode(r *protocol.Fields) {
 	m.Deadline = int64(r.U64())
 	m.Owner = r.Str()
 }
-
-const minSizePending = 26 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Pending) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -363,8 +337,6 @@ func (m *Pending) decode(r *protocol.Fields) {
 	m.Metadata = r.Str()
 }
 
-const minSizeInit = 22 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Init) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -388,8 +360,6 @@ func (m *Init) decode(r *protocol.Fields) {
 	m.Instance = r.U64()
 	m.Producer.decode(r)
 }
-
-const minSizeAdd = 15 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Add) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -429,8 +399,6 @@ func (m *Add) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeAdded = 8 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Added) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -450,10 +418,6 @@ func (m *Added) decode(r *protocol.Fields) {
 	*m = Added{}
 	m.Serial = r.U64()
 }
-
-const minSizeOffsets = 16 // bytes, with empty strings and lists
-
-const minSizeOffset = 20 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Offsets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -499,8 +463,6 @@ func (m *Offsets) decode(r *protocol.Fields) {
 	}
 }
 
-const minSizeEndRequest = 20 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *EndRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
@@ -526,8 +488,6 @@ func (m *EndRequest) decode(r *protocol.Fields) {
 	m.RaiseEpoch = r.U8() != 0
 	m.Serial = r.U64()
 }
-
-const minSizeListProducers = 29 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *ListProducers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
@@ -556,8 +516,6 @@ func (m *ListProducers) decode(r *protocol.Fields) {
 	m.CountFrom = r.U64()
 	m.CountTo = r.U64()
 }
-
-const minSizeProducers = 20 // bytes, with empty strings and lists
 
 const minSizeProducerState = 40 // bytes, with empty strings and lists
 
@@ -606,8 +564,6 @@ func (m *Producers) decode(r *protocol.Fields) {
 		itemI.ID = r.Str()
 	}
 }
-
-const minSizePart = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
 func (m *Part) AppendTo(dst []byte) []byte { return m.appendTo(dst) }

@@ -42,14 +42,16 @@ func writeCodec(out *output, d *typeDecl) {
 }
 
 // writeSizes generates a constant minSizeT, the smallest encoded size, for each struct T of this package that occurs in
-// s. Hand-written code uses those constants to compute what fits in a frame. Each is declared only once in a file.
+// s. Hand-written code uses those constants to compute what fits in a frame, and only those that it names are declared.
 func (c *codec) writeSizes(s *shape) {
 	if d := s.named; s.kind == kindStruct && d != nil && d.pkg.dir == c.dir && !c.sized[d] {
 		c.sized[d] = true
 		if d.shape != nil {
 			s = d.shape // with the fields that a list omits
 		}
-		c.line("\nconst minSize%s = %d // bytes, with empty strings and lists", upperFirst(d.name), s.minSize)
+		if name := "minSize" + upperFirst(d.name); d.pkg.mentions[name] {
+			c.line("\nconst %s = %d // bytes, with empty strings and lists", name, s.minSize)
+		}
 	}
 	if s.item != nil {
 		c.writeSizes(s.item)

@@ -58,6 +58,8 @@ type Task struct {
 	Late   bool 'wire:"flag"' // it is late
 }
 
+const sizeWithOneTask = minSizeReport + minSizeTask
+
 func (m *Report) AppendTo(dst []byte) []byte { return nil }
 func (m *Report) afterDecode(f *protocol.Fields) {}
 `

@@ -27,6 +27,7 @@ type sourcePackage struct {
 	dir, name string
 	types     []*typeDecl     // in source order
 	methods   map[string]bool // as Type.Method
+	mentions  map[string]bool // the identifiers in its source
 }
 
 // typeDecl is a named type.
@@ -144,7 +145,7 @@ func (m *module) load(dir string) (*sourcePackage, error) {
 	if err != nil {
 		return nil, err
 	}
-	pkg := &sourcePackage{dir: dir, methods: map[string]bool{}}
+	pkg := &sourcePackage{dir: dir, methods: map[string]bool{}, mentions: map[string]bool{}}
 	for _, entry := range entries {
 		if name := path.Join(dir, entry.Name()); isHandWritten(name) {
 			if err := m.loadFile(pkg, name); err != nil {
@@ -156,7 +157,8 @@ func (m *module) load(dir string) (*sourcePackage, error) {
 	return pkg, nil
 }
 
-// loadFile adds a file's types and method names to pkg, and applies each directive to the type that it documents.
+// loadFile adds a file's types, method names and identifiers to pkg, and applies each directive to the type that it
+// documents.
 func (m *module) loadFile(pkg *sourcePackage, name string) error {
 	text, err := fs.ReadFile(m.tree, name)
 	if err != nil {
@@ -167,6 +169,11 @@ func (m *module) loadFile(pkg *sourcePackage, name string) error {
 		return err
 	}
 	pkg.name = file.Name.Name
+	for node := range ast.Preorder(file) {
+		if identifier, ok := node.(*ast.Ident); ok {
+			pkg.mentions[identifier.Name] = true
+		}
+	}
 	documented := map[*ast.CommentGroup]*typeDecl{}
 	for _, decl := range file.Decls {
 		switch decl := decl.(type) {

@@ -8,8 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeOpen = 12 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *Open) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 

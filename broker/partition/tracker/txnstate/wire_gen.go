@@ -8,8 +8,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const minSizeRelayRecord = 28 // bytes, with empty strings and lists
-
 // AppendTo appends the message to dst.
 func (m *relayRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
