@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"strings"
 
 	"github.com/millrace-mq/millrace/internal/netutil"
-	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // Dial connects to the broker without a client, for commands that speak the protocol directly. It uses TLS if the
@@ -54,18 +52,6 @@ func (c *Call) dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // maxSecret bounds the file of a password or token, bytes.
 const maxSecret = 64 << 10
-
-// Secret reads the credentials that the flags name: a token, or a user and a password. All are empty without the
-// flags.
-//
-// Errors: of the files.
-func (c *Call) Secret() (user, password, token string, err error) {
-	contents, err := c.readSecret()
-	if c.login.token != "" {
-		return "", "", strings.TrimSpace(textfile.FirstLine(contents)), err
-	}
-	return c.login.user, textfile.FirstLine(contents), "", err
-}
 
 // readSecret returns the contents of the token file, or else of the user's password file; nil without either.
 func (c *Call) readSecret() ([]byte, error) {
