@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/releases"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/nodefile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -98,9 +97,10 @@ func (o *Options) refuseOldPeers(self meta.NodeID, f *bootstrapState) error {
 	concurrent.Each(addrs, len(addrs), func(addr string) {
 		build, err := peer.BuildAt(context.Background(), network, addr)
 		switch {
-		case errors.Is(err, protocol.Unauthenticated):
+		case errors.Is(err, peer.ErrNoMember):
+		case err != nil:
 			unknown <- fmt.Errorf("a node runs at %s, and does not tell its release: %w", addr, err)
-		case err == nil && build.Level <= meta.BaseLevel:
+		case build.Level <= meta.BaseLevel:
 			old <- addr
 		}
 	})

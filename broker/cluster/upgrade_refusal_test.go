@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
 
 // admits reports whether a release that reads CLUSTER up to a version can read either copy of it on a node.
@@ -51,7 +52,7 @@ func TestRelease090IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 
 func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 	next := oldBuild
-	otherSecret := false
+	disagree := func(*cluster.Options) {}
 	var changed []string
 	var full atomic.Bool
 	fault := func(n *clustertest.Node, op vfs.Op) error {
@@ -69,9 +70,15 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 		next = heldBuild
 		full.Store(true)
 		require.ErrorIs(t, first.TryStart(), cluster.ErrOldCluster)
-		otherSecret = true
-		require.ErrorContains(t, first.TryStart(), "does not tell its release")
-		otherSecret = false
+		otherSecret := func() peer.Secrets { return peer.Secrets{First: []byte("one that the old nodes lack")} }
+		for _, disagree = range []func(*cluster.Options){
+			func(o *cluster.Options) { o.Secrets = otherSecret },
+			func(o *cluster.Options) { o.TLS = tlstest.Config(t) },
+			func(o *cluster.Options) { o.Auth = true },
+		} {
+			require.ErrorContains(t, first.TryStart(), "does not tell its release")
+		}
+		disagree = func(*cluster.Options) {}
 		require.Empty(t, changed)
 
 		for _, n := range c.Others(first) {
@@ -91,9 +98,7 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 		requireUpgrade(t, adminwire.UpgradeHeld, true, c.Nodes...)
 	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 		o.Build = next
-		if otherSecret {
-			o.Secrets = func() peer.Secrets { return peer.Secrets{First: []byte("one that the old nodes lack")} }
-		}
+		disagree(o)
 		if next == heldBuild {
 			o.Seeds = nil // only the metadata log has the addresses
 		}

@@ -404,14 +404,36 @@ func Identify(ctx context.Context, o Options, addr string) (meta.NodeID, error) 
 	return remote.Node, err
 }
 
-// BuildAt returns what the authenticated process at addr runs. It fails if that is not a member of o.Cluster.
+// ErrNoMember is the error of BuildAt for an address at which no member of the cluster runs.
+var ErrNoMember = errors.New("no member of the cluster answers")
+
+// BuildAt returns what the member of o.Cluster at addr runs. An error other than ErrNoMember means that a node runs
+// there, but that the two disagree, for example about the secret or TLS.
 func BuildAt(ctx context.Context, o Options, addr string) (Build, error) {
 	o.complete()
 	remote, err := o.identify(ctx, addr)
-	if err == nil && remote.Cluster != o.Cluster {
-		err = denied("node %s at %q belongs to cluster %016x", remote.Node, addr, remote.Cluster)
+	switch {
+	case err == nil && remote.Cluster == o.Cluster:
+		return remote.Build, nil
+	case errors.Is(err, protocol.Unauthenticated):
+		return Build{}, err
+	// Nodes that start together listen before they accept, so silence is no sign of a running one.
+	case err == nil, errors.Is(err, errNotJoined), errors.Is(err, context.DeadlineExceeded):
+		return Build{}, ErrNoMember
+	case o.answersHello(ctx, addr):
+		return Build{}, err
 	}
-	return remote.Build, err
+	return Build{}, ErrNoMember
+}
+
+// answersHello reports whether a node that may belong to o.Cluster answers a plaintext HELLO, if only to demand TLS. A
+// failed handshake does not tell that: a node without TLS hangs up on a dialer with TLS, as does a proxy without a node.
+func (o Options) answersHello(ctx context.Context, addr string) bool {
+	o.TLS, o.TLSOptional = nil, false
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	cluster, _, err := Claimed(ctx, o, addr)
+	return err == nil && cluster == o.Cluster || errors.Is(err, protocol.Denied)
 }
 
 // hangUp closes a connection without waiting to write a TLS alert.
