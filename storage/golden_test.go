@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-var update = flag.Bool("update", false, "write testdata/wal again: only for a new format version, which gets a folder of its own")
+var update = flag.Bool("update-wal", false, "write testdata/wal again: only for a new format version, which gets a folder of its own")
 
 const goldenDir = "../testdata/wal"
 
