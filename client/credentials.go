@@ -59,12 +59,12 @@ func User(name, password string) Option {
 }
 
 // UserFile is User with the password in the first line of a file, which is read for each connection. The file is
-// UTF-8, or UTF-16 with a byte order mark. A UTF-8 byte order mark is tried both as part of the password and not.
+// UTF-8, or UTF-16 with a byte order mark.
 func UserFile(name, path string) Option {
 	return func(c *config) error {
 		return setUser(c, name, func() (string, error) {
 			contents, err := readSecret(path)
-			return textfile.Passwords(contents)[0], err
+			return textfile.FirstLine(contents), err
 		})
 	}
 }

@@ -9,10 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -31,22 +28,6 @@ func TestSecretFilesAreDecoded(t *testing.T) {
 		require.NoError(t, err)
 		open(t, b.Addr(), client.TokenFile(secretFile(t, "\ufeff"+token+" \t\r\n")))
 		open(t, b.Addr(), client.TokenFile(secretFile(t, wide(token))))
-
-		stored := "\ufeffs3cret" // as version 0.1.0 read it from the file below
-		_, err = root.PutUser(t.Context(), "old", access.UserChange{New: true, Password: &stored})
-		require.NoError(t, err)
-		open(t, b.Addr(), client.UserFile("old", secretFile(t, "\ufeffs3cret\r\n")))
-	})
-}
-
-func TestPasswordFileWithABOMWorksAfterFailuresOfOthers(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := guarded(t)
-		right, wrong := client.UserFile("root", secretFile(t, "\ufeffroot's\r\n")), client.UserFile("root", secretFile(t, "\ufeffwrong"))
-		for range auth.FailuresAtOnce {
-			_, err := client.Open(t.Context(), b.Addr(), onMemnet, wrong)
-			require.ErrorIs(t, err, protocol.Unauthenticated)
-		}
-		open(t, b.Addr(), right)
+		open(t, b.Addr(), client.UserFile("root", secretFile(t, "\ufeffroot's\r\n")))
 	})
 }

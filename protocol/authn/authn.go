@@ -5,11 +5,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"encoding/base64"
-	"errors"
 	"net"
-	"slices"
-	"strings"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -49,41 +45,11 @@ func (x Exchange) Bearer(nc net.Conn, mechanism string, read func() (string, err
 	return err
 }
 
-// Memory is what the logins of one client share. It is safe for concurrent use, and the zero value is ready.
-type Memory struct {
-	withoutBOM atomic.Bool // the broker last accepted the password without a byte order mark
-	keys       scram.Cache
-}
-
-// Password authenticates with SCRAM. A password that starts with a byte order mark is tried with and without it,
-// starting with the form that the broker last accepted.
+// Password authenticates with SCRAM, and verifies the server's proof in turn. It starts with SHA-256, and starts again
+// with SHA-512 if the server asks for that. The logins of one client share keys.
 //
 // Errors: Denied if the broker cannot prove that it knows the password.
-func (x Exchange) Password(user, password string, m *Memory) (err error) {
-	plain, marked := strings.CutPrefix(password, "\ufeff")
-	forms := []string{password, plain}
-	switch {
-	case !marked || len(password) > scram.MaxPassword:
-		// There is no mark, or the password with it is too long to have been stored.
-		forms = forms[1:]
-	case m.withoutBOM.Load():
-		slices.Reverse(forms)
-	}
-	for _, form := range forms {
-		if err = x.prove(user, form, &m.keys); err == nil {
-			m.withoutBOM.Store(form == plain)
-		}
-		refused := errors.Is(err, protocol.Unauthenticated) || errors.Is(err, protocol.NoQuorum) // the latter by a node that is cut off
-		if !refused {
-			break
-		}
-	}
-	return err
-}
-
-// prove authenticates with SCRAM, and verifies the server's proof in turn. It starts with SHA-256, and starts again
-// with SHA-512 if the server asks for that.
-func (x Exchange) prove(user, password string, keys *scram.Cache) error {
+func (x Exchange) Password(user, password string, keys *scram.Cache) error {
 	var nonce [scram.NonceSize]byte
 	if _, err := rand.Read(nonce[:]); err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/invariants"
-	"github.com/millrace-mq/millrace/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 // Config configures the connections of a Peer.
@@ -62,7 +62,7 @@ type Peer struct {
 	took    atomic.Int64   // ns that the last handshake of Connect with a cluster took
 	dialing sync.WaitGroup // the goroutines of dialNodeAsync
 
-	logins authn.Memory
+	logins scram.Cache
 
 	// guarded by mu
 	mu      sync.Mutex

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 // Authenticate logs in with the credentials of the flags, on a connection from Dial that has sent HELLO. answers
@@ -27,7 +28,7 @@ func (c *Call) Authenticate(conn net.Conn, answers *protocol.Reader) error {
 	case secret == "":
 		return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication; give --user NAME and --password-file FILE, or --token-file FILE"}
 	}
-	return x.Password(c.login.user, textfile.Passwords(contents)[0], new(authn.Memory))
+	return x.Password(c.login.user, secret, new(scram.Cache))
 }
 
 // roundTrip sends a request and returns the body of its response.

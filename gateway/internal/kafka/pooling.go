@@ -70,7 +70,7 @@ type pools struct {
 // producer that reaches this number and must then connect the pool.
 func (t *pools) join(as poolKey) (p *pool, dial bool) {
 	// Each client has its own Memory, so that field must not be part of the key.
-	as.Memory = nil
+	as.Keys = nil
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.newest == nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
@@ -160,7 +159,7 @@ func (c *conn) checkPlain(ctx context.Context, message string) (reply access.Aut
 	if len(parts) != 3 || parts[1] == "" || parts[2] == "" || parts[0] != "" && parts[0] != parts[1] {
 		return reply, refuse(kerr.SaslAuthenticationFailed, "PLAIN needs a user name and a password, and no other user to act as")
 	}
-	as := upstream.Credentials{User: parts[1], Password: parts[2], Memory: new(authn.Memory)}
+	as := upstream.Credentials{User: parts[1], Password: parts[2], Keys: new(scram.Cache)}
 	c.noteLoginName(as.User)
 	try := c.tryPassword
 	if access.CheckToken(as.Password) == nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 const (
@@ -37,7 +38,7 @@ type Credentials struct {
 	Token    string // or USER:PASSWORD, which unlike a token may be used without TLS
 	User     string
 	Password string
-	Memory   *authn.Memory // shared by the connections of one client; nil = each derives the key from the password
+	Keys     *scram.Cache // shared by the connections of one client; nil = each derives the key from the password
 
 	Certificate   certs.Certificate // that the gateway has verified; zero = none
 	ByCertificate bool              // the certificate names the user, and Token is the gateway's own
@@ -91,7 +92,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	}
 	// A real token has no colon, so this is USER:PASSWORD. A user whose name has a colon needs a token.
 	if user, password, ok := strings.Cut(as.Token, ":"); ok && !as.ByCertificate {
-		as = Credentials{User: user, Password: password, Memory: as.Memory}
+		as = Credentials{User: user, Password: password, Keys: as.Keys}
 	}
 	switch {
 	case !c.NeedsAuth():
@@ -108,7 +109,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 		}
 		return err
 	case as.User != "" && as.Password != "":
-		return x.Password(as.User, as.Password, cmp.Or(as.Memory, new(authn.Memory)))
+		return x.Password(as.User, as.Password, cmp.Or(as.Keys, new(scram.Cache)))
 	}
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication"}
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/authn"
+	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
 // AnyNode asks for a connection to whichever node of Config.Addr answers. Every node forwards to the leaders.
@@ -106,7 +106,7 @@ func (b *Broker) SessionOptions() native.Options {
 
 // Dial returns the function with which a native.Session opens its connections to a node.
 func (b *Broker) Dial(node string, as Credentials) native.Dial {
-	as.Memory = new(authn.Memory)
+	as.Keys = new(scram.Cache)
 	return func(ctx context.Context) (net.Conn, error) {
 		c, err := b.Open(ctx, node, as)
 		if err != nil {
