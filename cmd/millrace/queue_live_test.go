@@ -82,6 +82,29 @@ func TestInterruptedWorkerExitsCleanlyAndLosesNothing(t *testing.T) {
 	})
 }
 
+func TestABlankCommandAcksNothing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "job", "-q")
+		for _, reader := range []string{"--queue", "-g"} {
+			got := talk(b, "", "consume", "t", reader, "g", "--exec", " ", "--idle", "1s")
+			require.Equal(t, cli.ExitUsage, got.code, got.stderr)
+			require.Contains(t, got.stderr, "--exec: the command is blank")
+			require.Equal(t, "job\n", must(t, b, "", "consume", "t", reader, "g", "-n", "1"))
+		}
+	})
+}
+
+func TestIdleReplacesTheDefaultTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		for _, reader := range []string{"--queue", "-g"} {
+			must(t, b, "", "produce", "t"+reader, "late", "--delay", "30s", "-q")
+			require.Equal(t, "late\n", must(t, b, "", "consume", "t"+reader, reader, "g", "-n", "1", "--idle", "1m"))
+		}
+	})
+}
+
 func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -104,7 +127,7 @@ func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 			"produce t a --delay 4000d":                 "the maximum delay is 3650d",
 			"produce t a --lane hihg":                   "did you mean high?",
 			"produce t a --delay -1s":                   "must not be negative",
-			"consume t --queue --workers 3 --exec true": "",
+			"consume t --queue --workers 3 --exec true": "--queue: the value is missing before --workers",
 			"consume t -g g --queue g":                  "cannot be used together",
 			"consume t -g g --follow":                   "--follow cannot be used with -g",
 			"consume t -g g --partition 0":              "--partition cannot be used with -g",

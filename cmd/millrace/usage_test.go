@@ -139,6 +139,8 @@ func TestEmptyAndReplacedValuesAreRefused(t *testing.T) {
 			"produce t x --at=":                                       "--at: the value is empty",
 			"produce t x -k=":                                         "--key: the value is empty",
 			"dlq drop t --yes --contains=":                            "--contains: the value is empty",
+			"dlq drop t --contains --dry-run --yes":                   "--contains: the value is missing before --dry-run",
+			"produce t --id --delay=1h x":                             "--id: the value is missing before --delay",
 			"user token app --revoke=":                                "--revoke: the value is empty",
 			"topics rm t --yes --context=":                            "--context: the value is empty",
 		} {

@@ -7,28 +7,32 @@ import (
 	"strings"
 )
 
-// CheckFlags refuses the first flag in args that has an empty value, or several different ones. fs has parsed args without an
-// error. An empty value usually comes from an unset shell variable, and the command would run as if the flag had been
-// omitted. Of several values, only the last would count.
+// CheckFlags refuses the first flag in args that has an empty or missing value, or several different ones. fs has parsed
+// args without an error. An empty value usually comes from an unset shell variable, and the command would run as if the
+// flag had been omitted. Without quotes, such a variable makes the next flag the value, so that a --dry-run is lost. Of
+// several values, only the last would count.
 //
 // A flag's usage makes the exceptions: "empty =" gives that value a meaning, and "repeatable" marks a flag that collects
 // its values. Errors leave the values out, since they may be secret.
 func CheckFlags(fs *flag.FlagSet, args []string) error {
 	values := map[string]string{}
 	for i := 0; i < len(args) && args[i] != "--"; i++ {
-		name, value, joined := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
-		f := fs.Lookup(name)
-		if f == nil || !strings.HasPrefix(args[i], "-") {
+		f := flagNamedBy(fs, args[i])
+		if f == nil {
 			continue
 		}
+		name := longestName(fs, f)
+		_, value, joined := strings.Cut(args[i], "=")
 		// Find the value as package flag does: after "=", implied for a boolean, or in the next argument.
 		if !joined && isBoolFlag(f) {
 			value = "true"
 		} else if !joined {
 			i++
 			value = args[i]
+			if next := flagNamedBy(fs, value); next != nil {
+				return fmt.Errorf("%s: the value is missing before %s; if that is the value, write %[1]s=VALUE", name, longestName(fs, next))
+			}
 		}
-		name = longestName(fs, f)
 		earlier, repeated := values[name]
 		values[name] = value
 		switch {
@@ -39,6 +43,15 @@ func CheckFlags(fs *flag.FlagSet, args []string) error {
 		}
 	}
 	return nil
+}
+
+// flagNamedBy returns the flag that an argument such as -n or --key=a names, or nil.
+func flagNamedBy(fs *flag.FlagSet, arg string) *flag.Flag {
+	if !strings.HasPrefix(arg, "-") {
+		return nil
+	}
+	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+	return fs.Lookup(name)
 }
 
 // longestName returns the longest name of a flag, with its dashes. Aliases such as -o and --output share one value, so

@@ -66,7 +66,7 @@ var Command = cli.Command{
 		stopHelp +
 		"# Exit codes\n" +
 		"3: the topic was deleted while it was read, even if it was created again.\n" +
-		"4: nothing arrived for --timeout. With --follow, this applies only if --timeout is given.\n" +
+		"4: nothing arrived for --timeout. With --follow or --idle, this applies only if --timeout is given.\n" +
 		"5: the connection was lost for --timeout.\n" +
 		"6: the log is damaged. With --skip-corrupt it reports and skips the damage, and exits 6 at the end.\n" +
 		"If a partition is read-only because part of its log is missing, it also exits 6 once nothing more arrives, " +
@@ -186,6 +186,9 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	switch {
 	case len(c.Args) > 1 && !grouped:
 		errs = append(errs, errors.New("reading several topics requires -g"))
+	case strings.TrimSpace(o.exec) == "" && cli.Given(fs, "exec"):
+		// The shell would succeed, and so acknowledge every message.
+		errs = append(errs, errors.New("--exec: the command is blank"))
 	case o.exec == "" && cli.Given(fs, "workers"):
 		errs = append(errs, errors.New("--workers requires --exec"))
 	case o.exec == "" && cli.Given(fs, "exec-limit"):
@@ -202,9 +205,9 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	if !watchesPipes && (grouped || queued) && o.drainsIntoPipe(c.Stdout) {
 		errs = append(errs, errUnwatchedPipe)
 	}
-	// A run that waits for further messages has no timeout, unless one is given.
+	// A run that waits for further messages has no timeout, unless one is given. --idle replaces the default one.
 	endless := o.follow || (grouped || queued) && (o.maxMessages == 0 || o.to != "")
-	o.noTimeout = endless && !cli.Given(fs, "timeout")
+	o.noTimeout = (endless || o.idle > 0) && !cli.Given(fs, "timeout")
 	if err := errors.Join(errs...); err != nil {
 		return nil, cli.Usagef("consume: %w", err)
 	}
