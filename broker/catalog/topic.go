@@ -210,7 +210,7 @@ func (t *Topic) Make(disk vfs.FS, dir string) error {
 	return disk.SyncDir(Root)
 }
 
-// Unlist is Bury that leaves the removal of gone to the caller.
+// Unlist durably renames a topic's directory to gone, which marks it as deleted. The caller removes it.
 func Unlist(disk vfs.FS, dir string) (gone string, err error) {
 	gone = dir + suffixGone
 	if err := disk.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -102,7 +102,7 @@ func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic s
 		sums[i].Transaction.HideID(rights.NamedID)
 		list[i] = activity.ExplainGroup(&sums[i], coverage[i])
 		if !complete && !list[i].State.NeedsAttention() {
-			list[i].State, list[i].Diagnosis = activity.Unknown, "The group may read more topics: a node did not answer in time, or runs an older release."
+			list[i].State, list[i].Diagnosis = activity.Unknown, "The group may read more topics: a node did not answer in time."
 		}
 	}
 	return list

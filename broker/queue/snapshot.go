@@ -12,7 +12,7 @@ import (
 // In this file, the floor is the oldest unsettled offset, a lane is a priority, and a chunk is the state of 4,096
 // offsets. A returned message is ready again after a lease, and a dying one waits for its dead letter.
 
-// The snapshot versions, stored in the first byte. Only snapshotSkips and snapshotCounts are written.
+// The snapshot versions, stored in the first byte. The broker writes only snapshotCounts.
 const (
 	snapshotVersion = 1
 	snapshotGaps    = 2 // each retry delay is followed by its gaps

@@ -15,7 +15,7 @@ type Overview struct {
 	Unread      []UnreadTopic `json:"unread_topics,omitempty" doc:"Up to 10 topics that have received messages in the last hour, but have no queue, group or reader, the fullest first."`
 	Doubts      []Doubt       `json:"transactions_in_doubt,omitempty" doc:"Transactions that stay open until an operator ends them, once for each of their topics, as far as the reply has room. Up to 10 s old."`
 	More        Unlisted      `json:"more" doc:"How many more need attention, as of the nodes' last samples."`
-	Unmeasured  int           `json:"nodes_unmeasured" doc:"Nodes that are down or run an older release. What only they lead is missing."`
+	Unmeasured  int           `json:"nodes_unmeasured" doc:"Nodes that are down. What only they lead is missing."`
 	Cluster     *Cluster      `json:"cluster,omitzero" doc:"Absent without the right to describe the cluster."`
 }
 
@@ -109,7 +109,7 @@ type Load struct {
 	DiskTotal   uint64    `json:"disk_total_bytes"`
 	Memory      uint64    `json:"memory_bytes" doc:"Resident."`
 	Connections uint64    `json:"connections" doc:"Of clients, over TCP and HTTP. A gateway counts with its own connections to the broker."`
-	Partial     bool      `json:"partial,omitzero" doc:"It lacks a node that is down, has restarted since or runs an older release."`
+	Partial     bool      `json:"partial,omitzero" doc:"It lacks a node that is down, or has restarted since."`
 }
 
 // Add adds another node.

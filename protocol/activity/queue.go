@@ -229,7 +229,7 @@ type QueuePoint struct {
 	Published float64   `json:"published_per_second"`
 	Acked     float64   `json:"acked_per_second"`
 	Failed    float64   `json:"failed_per_second"`
-	Partial   bool      `json:"partial,omitzero" doc:"It lacks partitions that had no leader, or whose leader is down, has restarted or runs an older release."`
+	Partial   bool      `json:"partial,omitzero" doc:"It lacks partitions that had no leader, or whose leader is down or has restarted."`
 }
 
 // AppendTo appends the message to dst.

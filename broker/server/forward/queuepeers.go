@@ -161,7 +161,7 @@ func (p peers) localSlotFreed(at clusterapi.QueuePlace) {
 }
 
 // Suspects counts a worker's suspects, the jobs that may be killing their workers, in the queue's other partitions on
-// all nodes. It leaves out partitions that have no leader, or one of an older release. A node that does not answer in
+// all nodes. It leaves out partitions that have no leader. A node that does not answer in
 // time counts as having a suspect, to be safe.
 func (p peers) Suspects(q clusterapi.SuspectQuery) queue.Suspects {
 	var nodes []uint64
