@@ -85,6 +85,7 @@ serviceMonitor:
   topics: false
 
 # The HTTP API and the web console, on port 7680. Python and TypeScript clients log in only with tls.secretName.
+# So does the console, except through kubectl port-forward or a proxy with HTTPS.
 api:
   enabled: false
   # Names by which clients reach it, apart from those of the Service.

@@ -76,21 +76,32 @@ function showAccount({ auth, user, version }) {
     auth && button('Log out', () => send('POST', '/logout').finally(show), { kind: 'small' }));
 }
 
-function showLogin() {
-  leave();
+function loginForm() {
   const failure = stack();
   const onsubmit = event => {
     event.preventDefault();
     send('POST', '/login', formValues(event.target)).then(show, error => fill(failure, note(error.message, 'bad')));
   };
-  fill(element('account'));
-  fill(main, h('form.card.stack.login', { onsubmit }, h('h1', {}, 'Log in'),
+  return h('form.card.stack.login', { onsubmit }, h('h1', {}, 'Log in'),
     field('User', 'user', { autocomplete: 'username' }),
     field('Password', 'password', { type: 'password', autocomplete: 'current-password' }),
     muted('or'), field('Token', 'token', { type: 'password' }),
-    failure, h('button.primary', { type: 'submit' }, 'Log in')));
+    failure, h('button.primary', { type: 'submit' }, 'Log in'));
+}
+
+const loginRefusal = () => h('div.card.stack.login', {}, h('h1', {}, 'Logging in needs HTTPS'),
+  note('Over http://, your password or token would cross the network in clear text.', 'bad'),
+  h('p', {}, 'Give the broker a certificate (tls.cert and tls.key; in the Helm chart, tls.secretName), ',
+    'or put a proxy with HTTPS in front of it.'),
+  h('p', {}, 'Or forward the port with kubectl port-forward or ssh -L, and open the console at localhost.'));
+
+function showLogin() {
+  leave();
+  fill(element('account'));
+  // A page is a secure context if it came over HTTPS or from a loopback address.
+  fill(main, isSecureContext ? loginForm() : loginRefusal());
   main.dataset.page = 'login';
-  main.querySelector('input').focus();
+  (main.querySelector('input') ?? main).focus();
 }
 
 element('search').addEventListener('submit', event => {

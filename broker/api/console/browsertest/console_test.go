@@ -394,6 +394,20 @@ func TestLoginHoldsOnASecondNodeUntilTheLogout(t *testing.T) {
 	require.Contains(t, string(b.until(`fetch('v1/me').then(r => r.text())`)), "the login has ended")
 }
 
+func TestNoLoginIsOfferedInClearText(t *testing.T) {
+	dir := t.TempDir()
+	addUser(t, dir, "root", "admin")
+	flags := []string{"--auth", "on", "--listen.api_hosts", "mq.test"}
+	server := startBroker(t, dir, flags, client.User("root", "correct horse"))
+
+	b := startBrowser(t, named(server.ports.API))
+	b.awaitPage()
+	require.JSONEq(t, `[0]`, string(b.until(`[document.querySelectorAll('main input').length]`)))
+	b.see("h1", "Logging in needs HTTPS")
+	b.see("main p", "kubectl port-forward")
+	b.screenshot("login-refused")
+}
+
 func TestLoginAndReadOnlyUser(t *testing.T) {
 	dir := t.TempDir()
 	addUser(t, dir, "root", "admin")

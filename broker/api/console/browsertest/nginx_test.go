@@ -24,6 +24,9 @@ import (
 // freeAddr returns a loopback address for a program that cannot report a port of its own choice.
 func freeAddr(t testing.TB) string { return system.FreeAddrs(t, "127.0.0.1", 1)[0] }
 
+// named returns a URL of a loopback address that the browser takes for another machine's.
+func named(addr string) string { return "http://" + strings.Replace(addr, "127.0.0.1", "mq.test", 1) }
+
 // startNginx runs the configuration of the manual in front of an API, with more locations, and returns its address.
 func startNginx(t *testing.T, api, locations string) string {
 	program, dir, addr := system.Tool(t, "nginx", "/usr/sbin/nginx"), t.TempDir(), freeAddr(t)
@@ -57,14 +60,17 @@ func TestBehindNginx(t *testing.T) {
 	addr := startNginx(t, server.ports.API, "location /defaults/ { include /etc/nginx/proxy_params; proxy_pass "+server.url()+"; }")
 
 	// Over plain HTTP a browser sends Sec-Fetch-Site to a loopback address, but not to a name.
-	named := func(addr string) string { return "http://" + strings.Replace(addr, "127.0.0.1", "mq.test", 1) }
 	b := startBrowser(t, "about:blank")
 	for i, base := range []string{"http://" + addr + "/millrace", named(addr) + "/defaults"} {
 		b.navigate(base)
-		b.see("h1", "Log in")
-		b.enter("user", "root")
-		b.enter("password", "correct horse")
-		b.click("main button", "Log in")
+		if strings.HasPrefix(base, named(addr)) { // the console offers no login there
+			b.see("h1", "Logging in needs HTTPS")
+			b.until(`window.login ??= import('./api.js').then(
+				api => api.send('POST', '/login', {user: 'root', password: 'correct horse'})).then(() => true)`)
+			b.open("/")
+		} else {
+			b.logIn("root", "correct horse")
+		}
 		b.see("#account", "Logged in as root")
 		b.open("/topics/t?live=1")
 		b.see(".badge", "Live")
