@@ -145,6 +145,9 @@ func waitForJobs(x *exchange, s *session, in *waitInput) (sent, error) {
 	return sent{}, nil
 }
 
+// maxUnflushedLines is the size beyond which even the last lines need Transmit, which gives a slow client more time.
+const maxUnflushedLines = 256 << 10
+
 // writeTo writes lines until every job has its final one, the time is over, or the API stops.
 func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 	over, beat := time.NewTimer(wait), time.NewTimer(waitHeartbeat)
@@ -193,10 +196,11 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 			x.limitLastWrite()
 		}
 		// The last lines are written without a flush, so that the end of the response is in the same write.
-		if done || last {
+		ends := done || last
+		if ends && text.Len() <= maxUnflushedLines {
 			return write(x.w)
 		}
-		if err := x.share.Transmit(write); err != nil {
+		if err := x.share.Transmit(write); err != nil || ends {
 			return err
 		}
 		beat.Reset(waitHeartbeat)

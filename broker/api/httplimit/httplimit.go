@@ -23,8 +23,6 @@ import (
 
 const (
 	headerTimeout  = 10 * time.Second // to send the request line and headers
-	ioTimeout      = 30 * time.Second // to send a body or take a response, plus the time that its size needs at minRate
-	minRate        = 64 << 10         // bytes per second
 	idleTimeout    = 2 * time.Minute  // of a keep-alive connection
 	maxHeaderBytes = 64 << 10
 
@@ -87,6 +85,7 @@ type Budget struct {
 	inflight    atomic.Int64 // bytes of request bodies
 	allSettling atomic.Int64 // of those, the settlements
 	outgoing    responseBudget
+	shortAt     atomic.Pointer[time.Time] // when a request last lacked memory
 
 	bodies, responses *clientmem.Account // see Open
 	meters            meters
@@ -110,6 +109,7 @@ type Share struct {
 	settling int64 // of allSettling
 	kept     int64 // of Clients
 	holding  holding
+	writeBy  time.Time   // the write deadline
 	batch    tlsio.Batch // valid during Transmit
 }
 
@@ -211,6 +211,7 @@ func (x *Share) Reserve(n int) error {
 		return nil
 	}
 	if !x.withinAllowance(n) && x.overBudget() {
+		x.noteShortage()
 		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of HTTP bodies in memory", Actual: uint64(x.inflight.Load()),
 			Limit: uint64(x.Limit), Setting: x.Setting}
 	}
@@ -222,9 +223,6 @@ func (x *Share) Reserve(n int) error {
 	memlimit.Prepare(n)
 	return nil
 }
-
-// transferTime is how long a client may take to send or receive n bytes.
-func transferTime(n int64) time.Duration { return ioTimeout + time.Duration(n/minRate)*time.Second }
 
 // ReadBody reads at most limit bytes. Memory grows with what arrives, not with what Content-Length announces.
 func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
@@ -242,12 +240,7 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 	if size < 0 {
 		size = limit
 	}
-	// A large body gets a deadline that grows with its size.
-	if size >= minRate {
-		if err := http.NewResponseController(x.W).SetReadDeadline(time.Now().Add(transferTime(size))); err != nil {
-			return nil, err
-		}
-	}
+	from := pacedReader{x: x, left: readStep, deadline: time.Now().Add(ioTimeout)}
 	var body []byte
 	for {
 		if len(body) == cap(body) {
@@ -256,6 +249,7 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
 			if x.AdmitBody != nil {
 				if err := x.AdmitBody(grown); err != nil {
+					x.noteShortage()
 					return nil, err
 				}
 			}
@@ -264,7 +258,7 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 			}
 			body = append(make([]byte, 0, grown), body...)
 		}
-		n, err := x.R.Body.Read(body[len(body):cap(body)])
+		n, err := from.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
 		switch {
 		case int64(len(body)) > limit:
@@ -277,9 +271,4 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 			return nil, refuse(http.StatusBadRequest, protocol.BadRequest, "the request body ends after %d bytes: %v", len(body), err)
 		}
 	}
-}
-
-// AllowWrite gives the client time to take n bytes.
-func (x *Share) AllowWrite(n int) {
-	_ = http.NewResponseController(x.W).SetWriteDeadline(time.Now().Add(transferTime(int64(n)))) // fails only on a closed connection, and then so does the write
 }

@@ -258,6 +258,7 @@ func (x *Share) AwaitRoom(ctx context.Context, need NoRoom) (err error) {
 		case <-h.granted:
 			return nil
 		case <-check.C:
+			x.noteShortage()
 			x.evictStalled()
 			// The whole process is short of memory, so ask its other users to free some.
 			if !x.responses.FitsDelivery(int64(need)) {
@@ -351,7 +352,7 @@ func (x *Share) writeAndFlush(write func(io.Writer) error) (err error) {
 	return http.NewResponseController(x.W).Flush()
 }
 
-// pacedWriter writes to the client and records its progress.
+// pacedWriter writes to the client, and records its progress, which renews the write deadline.
 type pacedWriter struct{ x *Share }
 
 // Write writes p in pieces, and records the time whenever the client has taken another stallBytes. evictStalled uses
@@ -365,6 +366,7 @@ func (w pacedWriter) Write(p []byte) (total int, err error) {
 			err = w.x.batch.Flush() // gathered bytes are not progress
 			h.written = 0
 			h.progress.Store(time.Now().UnixNano())
+			w.x.renewWrite()
 		}
 	}
 	return total, err

@@ -11,7 +11,7 @@ const (
 
 // Open makes the budget a part of Clients, the memory of the whole process. Call it before the first request.
 func (s *Budget) Open() {
-	s.bodies = s.Clients.Open(s.Limit, s.inflight.Load, nil)
+	s.bodies = s.Clients.Open(s.Limit, s.inflight.Load, s.noteShortage)
 	s.responses = s.Clients.Open(s.Limit, s.outgoing.used.Load, s.evictStalled)
 	s.meters.account = s.Clients.Open(s.Limit, s.meters.used.Load, nil)
 }

@@ -38,7 +38,7 @@ JSON_LINES = "application/x-ndjson"
 # In seconds.
 ANSWER_TIMEOUT = 12.0  # longer than an election
 # An upload is invisible once the system has buffered it. So a request gets one more timeout for this many bytes, which
-# matches the slowest rate that the broker accepts.
+# matches the slowest rate that the broker accepts while it is short of memory.
 BYTES_PER_TIMEOUT = 768 << 10
 MAX_UPLOAD_TIMEOUTS = 3
 CONNECT_TIMEOUT = 3.0

@@ -16,7 +16,7 @@ const FROZEN_MS = 3800;
 const PROBE_PAUSE_MS = 3000;
 /**
  * The progress of an upload is invisible. So a request gets one more timeout for this many bytes that share the link,
- * which matches the slowest rate that the broker accepts.
+ * which matches the slowest rate that the broker accepts while it is short of memory.
  */
 const BYTES_PER_TIMEOUT = 768 << 10;
 const MAX_UPLOAD_TIMEOUTS = 3;
