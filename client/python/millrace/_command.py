@@ -56,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--queue", type=queue, action="append", metavar="NAME[=N]", help="repeat for each queue (default: all)")
     add("--concurrency", type=count, metavar="N", help="jobs at a time in each queue (default: CPUs / queues)")
     add("--threads", action="store_true", help="run tasks on threads instead of in processes")
-    add("--timeout", type=duration, default="1h", help="how long a task may run; 0 = no limit (default: 1h)")
+    add("--timeout", type=duration, help="how long a task may run (default: no limit)")
     add("--drain-timeout", type=duration, default="30s", help="how long tasks may run after a stop (default: 30s)")
     add("--max-jobs", type=count, metavar="N", help="replace a process after this many jobs")
     add("--max-memory", type=_size, metavar="SIZE", help="replace a process that is larger after a job")

@@ -1,5 +1,6 @@
 """Tasks, their command and the pytest fixtures. It is also the worker's module."""
 
+import argparse
 import asyncio
 import os
 import socket
@@ -17,6 +18,7 @@ from test_processes import until
 
 import millrace
 from millrace import Client, ResultUnavailable, TaskFailed, Tasks
+from millrace._command import add_arguments
 from millrace._http import time_limit
 from millrace.testing import working
 
@@ -231,6 +233,12 @@ def test_one_limit_of_the_backoff_is_not_refused_for_the_default_of_the_other(mi
         backoff("both", backoff_min="2h", backoff_max="1h")
     with pytest.raises(millrace.MillraceError, match="soon"):
         backoff("invalid", backoff_min="soon")
+
+
+def test_the_command_limits_no_task_by_default() -> None:
+    parser = argparse.ArgumentParser()
+    add_arguments(parser)
+    assert parser.parse_args([]).timeout is None
 
 
 def test_the_command_with_threads(tmp_path: Path) -> None:
