@@ -332,24 +332,46 @@ def _load_union(data: object, members: tuple[Hint, ...]) -> object:
     raise ValueError("; ".join(problems))
 
 
-def difference(sent: Any, received: Any) -> str | None:
+def difference(sent: object, received: object) -> str | None:
     """Describes the first change of type or value, if there is one. It never quotes a value, which may be secret."""
+    for before, after in _pairs(sent, received):
+        kind = type(before)
+        if kind is not type(after):
+            return f"{kind.__name__} would arrive as {type(after).__name__}"
+        # A time in a repeated hour equals none in another zone, not even the same instant with a fixed offset.
+        is_equal = dump(before) == dump(after) if issubclass(kind, datetime) else before == after
+        if not is_equal:
+            return f"{kind.__name__} would arrive with another value"
+    return None
+
+
+def loses_zone(sent: object, received: object) -> bool:
+    """Reports whether a time has lost a zone whose offset varies. The offset alone describes any other, such as UTC."""
+    return any(_has_varying_zone(before) and not _has_varying_zone(after) for before, after in _pairs(sent, received))
+
+
+def _has_varying_zone(value: object) -> bool:
+    return isinstance(value, datetime | time) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
+
+
+def _pairs(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
+    """Yields the innermost parts of two values that correspond to each other."""
     kind = type(sent)
     if kind is not type(received):
-        return f"{kind.__name__} would arrive as {type(received).__name__}"
-    if _is_model(kind):
-        return difference(dict(sent), dict(received))
-    if dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
-        return difference(_fields_of(sent), _fields_of(received))
-    if issubclass(kind, dict | frozendict):
-        return difference([*sent.items()], [*received.items()])
-    if issubclass(kind, set | frozenset):
-        return difference(sorted(sent, key=_as_text), sorted(received, key=_as_text))
-    if issubclass(kind, list | tuple) and len(sent) == len(received):
-        return next(filter(None, map(difference, sent, received, strict=True)), None)
-    # A time in a repeated hour equals none in another zone, not even the same instant with a fixed offset.
-    is_equal = dump(sent) == dump(received) if issubclass(kind, datetime) else sent == received
-    return None if is_equal else f"{kind.__name__} would arrive with another value"
+        yield sent, received
+    elif _is_model(kind):
+        yield from _pairs(dict(sent), dict(received))
+    elif dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
+        yield from _pairs(_fields_of(sent), _fields_of(received))
+    elif issubclass(kind, dict | frozendict):
+        yield from _pairs([*sent.items()], [*received.items()])
+    elif issubclass(kind, set | frozenset):
+        yield from _pairs(sorted(sent, key=_as_text), sorted(received, key=_as_text))
+    elif issubclass(kind, list | tuple) and len(sent) == len(received):
+        for before, after in zip(sent, received, strict=True):
+            yield from _pairs(before, after)
+    else:
+        yield sent, received
 
 
 def _as_text(value: object) -> str:

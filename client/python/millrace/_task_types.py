@@ -8,7 +8,7 @@ from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ._annotated import Hint, difference, dump, evaluate, has_tuples_or_keys, is_beyond_json, is_json, load
+from ._annotated import Hint, difference, dump, evaluate, has_tuples_or_keys, is_beyond_json, is_json, load, loses_zone
 from ._outcome import message_of
 from ._queues import ResultUnavailable, TaskCall
 from ._types import to_plain_json
@@ -134,9 +134,15 @@ class TaskTypes:
         except TypeError as error:
             raise TypeError(f"{self._label(place)} has no JSON form: {error}") from None
         try:
-            change = difference(value, _restore(data, hint))
+            restored = _restore(data, hint)
+            change = difference(value, restored)
         except (TypeError, ValueError, OverflowError) as error:
             change = f"{type(value).__name__} does not fit the annotation ({message_of(error)})"
+        if change is None and self._strict and loses_zone(value, restored):
+            raise TypeError(
+                f"{self._label(place)}: a time would arrive without its time zone; convert a datetime with "
+                "astimezone(UTC), and send the zone's name as another value if it is needed"
+            )
         if change is None or is_plain:
             return data, change is None
         if self._strict or not _is_encodable(value):

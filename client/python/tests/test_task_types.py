@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar, assert_type
 from uuid import UUID, uuid4
@@ -34,6 +34,7 @@ type ByKey[V, K] = dict[K, V]
 UserID = NewType("UserID", UUID)
 ID = UUID(int=7)
 NOON = datetime(2027, 1, 5, 12, tzinfo=UTC)
+BERLIN = ZoneInfo("Europe/Berlin")
 app = Tasks(queues={"default": {"max_attempts": 1}})
 
 
@@ -180,8 +181,28 @@ def test_a_value_keeps_its_type(
 
 
 def test_a_time_in_a_repeated_hour_keeps_its_instant() -> None:
-    second = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
-    assert delivered(types_of(datetime), second)[0] == [datetime(2026, 10, 25, 1, 30, tzinfo=UTC)]
+    second = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)
+    assert delivered(types_of(datetime, strict=False), second)[0] == [datetime(2026, 10, 25, 1, 30, tzinfo=UTC)]
+
+
+@pytest.mark.parametrize("zone", [ZoneInfo("UTC"), ZoneInfo("Etc/GMT+5"), timezone(timedelta(hours=1))])
+def test_a_zone_with_one_offset_is_accepted(zone: tzinfo) -> None:
+    moment = NOON.astimezone(zone)
+    customer = Customer(id=ID, Since=moment)
+    assert delivered(types_of(datetime), moment)[0] == [moment]
+    assert delivered(types_of(Customer), customer)[0] == [customer]
+
+
+def test_a_model_may_restore_its_zone() -> None:
+    class Meeting(pydantic.BaseModel):
+        start: datetime
+
+        @pydantic.field_validator("start")
+        @classmethod
+        def in_berlin(cls, start: datetime) -> datetime:
+            return start.astimezone(BERLIN)
+
+    assert delivered(types_of(Meeting), Meeting(start=NOON))[0] == [Meeting(start=NOON)]
 
 
 @pytest.mark.parametrize(
@@ -200,6 +221,9 @@ def test_a_time_in_a_repeated_hour_keeps_its_instant() -> None:
         (object, (1, 2), "tuple would arrive as list"),
         (dict, {1: "a"}, "int would arrive as str"),
         (bytes, b"", "has no JSON form"),
+        (datetime, NOON.astimezone(BERLIN), "without its time zone; convert"),
+        (list[time], [time(9, tzinfo=BERLIN)], "without its time zone"),
+        (Customer, Customer(id=ID, Since=NOON.astimezone(BERLIN)), "without its time zone"),
     ],
 )
 def test_a_value_that_would_change_is_refused(annotation: object, value: object, problem: str) -> None:
