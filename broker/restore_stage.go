@@ -90,7 +90,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 		s.note("not shown: %s about open transactions", display.Count(more, "more note"))
 	}
 	if err == nil {
-		err = s.read(ctx, staged)
+		err = s.read(ctx, staged, got.Topics[0].Settings)
 	}
 	if err := errors.Join(err, staged.closeAll()); err != nil {
 		return err
@@ -124,8 +124,8 @@ func (b *Broker) acceptArchive(head backupfile.Head) error {
 }
 
 // read applies the requested changes to the topic in the temporary broker. It then fills in s.topic, the metadata under
-// the new name, and the counts and notes of s.result.
-func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
+// the new name, and the counts and notes of s.result. was has the topic's settings in the backup.
+func (s *stagedTopic) read(ctx context.Context, staged *Broker, was catalog.Settings) error {
 	t, err := staged.Alter(s.Source, s.Settings)
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 		s.note("its offsets count in the lag of these groups until it is removed: %s", listed(groups))
 	}
 	s.topic, s.result.Partitions, s.result.Subscriptions = mt, len(mt.Partitions), len(mt.Subscriptions)
-	return s.noteExpiry(t)
+	return s.noteExpiry(t, was)
 }
 
 // redirectDeadLetters gives a topic that is restored under another name its own default dead-letter topic, so that it
@@ -217,10 +217,11 @@ func (s *stagedTopic) noteDeadLetters(others []string) {
 }
 
 // noteExpiry tells the client if restored messages are so old that they would be removed at once.
-func (s *stagedTopic) noteExpiry(t *Topic) error {
+func (s *stagedTopic) noteExpiry(t *Topic, was catalog.Settings) error {
 	var old backupfile.Expiry
+	now := time.Unix(0, s.broker.Now())
 	for _, p := range t.Partitions() {
-		if err := old.Count(p.Log(), p.PartLog().Start(), *t.Settings(), s.result.Cut, time.Unix(0, s.broker.Now())); err != nil {
+		if err := old.Count(p.Log(), p.PartLog().Start(), was, *t.Settings(), s.result.Cut, now); err != nil {
 			return err
 		}
 	}

@@ -7,8 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -74,4 +76,68 @@ func TestARestoreIsRefusedIfTheTTLWouldExpireAnyJob(t *testing.T) {
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "3 of 9 records")
 	})
+}
+
+func TestFollowingTheAdviceForAnOldBackupShortensNoTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		made(t, s.cl, "forever", protocol.Setting{ID: protocol.SettingRetention, Value: 0})
+		made(t, s.cl, "long", protocol.Setting{ID: protocol.SettingRetention, Value: 3_600_000})
+		made(t, s.cl, "short", protocol.Setting{ID: protocol.SettingRetention, Value: 4000})
+		made(t, s.cl, "timed", protocol.Setting{ID: protocol.SettingTTL, Value: 4000})
+		sent(t, s.cl, "forever", "old")
+		sent(t, s.cl, "long", "old")
+		testenv.Sleep(time.Minute)
+		sent(t, s.cl, "short", "new")
+		sent(t, s.cl, "timed", "new")
+		archive := s.backUp()
+		testenv.Sleep(5 * time.Second)
+
+		dir := t.TempDir()
+		restore := func(flags ...string) outcome {
+			return run(t.Context(), bytes.NewReader(archive), append([]string{"restore", "-", dir}, flags...)...)
+		}
+		require.Contains(t, restore().stderr, "--set retention=DURATION")
+		require.Contains(t, restore("--set", "retention=30s").stderr, "--set ttl=0")
+		got := restore("--set", "retention=30s", "--set", "ttl=20s")
+		require.Zero(t, got.code, got.stderr)
+		require.Contains(t, got.stdout+got.stderr, "forever: it keeps its longer retention")
+
+		tree, err := vfs.OS(dir)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, tree.Close()) }()
+		restored, err := broker.Open(broker.Options{FS: tree, Now: func() int64 { return time.Now().UnixNano() }})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, restored.Close()) }()
+		for name, want := range map[string]struct{ retention, ttl time.Duration }{
+			"forever": {0, 0},
+			"long":    {time.Hour, 0},
+			"short":   {30 * time.Second, 0},
+			"timed":   {7 * 24 * time.Hour, 20 * time.Second},
+		} {
+			topic, err := restored.Topic(name)
+			require.NoError(t, err)
+			require.Equal(t, want.retention, topic.Settings().Retention, name)
+			require.Equal(t, want.ttl, topic.Settings().TTL, name)
+		}
+	})
+}
+
+func TestATopicIsNotRestoredWithAShorterLimitThatRemovesMessages(t *testing.T) {
+	for _, limit := range []string{"retention", "ttl"} {
+		testenv.Run(t, func(t *testing.T) {
+			s := standaloneSite(t, nil)
+			made(t, s.cl, "orders", protocol.Setting{ID: protocol.SettingRetention, Value: 0})
+			sent(t, s.cl, "orders", "old")
+			testenv.Sleep(time.Minute)
+			sent(t, s.cl, "orders", "new", "new", "new")
+			archive := s.backUp()
+
+			got := s.restore(archive, "orders", "--as", "copy", "--set", limit+"=30s")
+			require.Equal(t, cli.ExitRuntime, got.code)
+			require.Contains(t, got.stderr, "1 of 4 records")
+			s.restored(archive, "orders", "--as", "copy", "--set", limit+"=30s", "--allow-expiry")
+			s.restored(archive, "orders", "--as", "harmless", "--set", limit+"=1h")
+		})
+	}
 }

@@ -16,17 +16,25 @@ import (
 // holds them, or they were due for removal.
 type Expiry struct{ retention, ttl aging }
 
-// aging counts the records that were within a limit at the backup's cut, and those of them that are beyond it now.
-type aging struct{ young, aged uint64 }
+// aging counts the records that were within the backup's limit at its cut, and those of them that are beyond the
+// restored topic's limit now.
+type aging struct {
+	young, aged uint64
+	shortened   bool // the restore has lowered the limit
+}
 
-// Count counts the records of a restored log, from the offset start on. Retention counts only if the topic's cleanup
-// policy deletes.
-func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, cut, now time.Time) error {
-	count := func(a *aging, limit time.Duration) error {
+// Count counts the records of a restored log, from the offset start on. The topic has the settings was in the backup,
+// and s after the restore.
+func (e *Expiry) Count(log *storage.Log, start uint64, was, s catalog.Settings, cut, now time.Time) error {
+	count := func(a *aging, former, limit time.Duration) error {
 		if limit == 0 || int64(limit) > now.UnixNano() { // no limit, or one that reaches back before 1970
 			return nil
 		}
-		youngAtCut, errAtCut := log.SeekTime(max(0, cut.Add(-limit).UnixNano()))
+		var oldestAtCut int64
+		if former != 0 {
+			oldestAtCut = max(0, cut.Add(-former).UnixNano())
+		}
+		youngAtCut, errAtCut := log.SeekTime(oldestAtCut)
 		youngNow, errNow := log.SeekTime(now.Add(-limit).UnixNano())
 		if err := errors.Join(errAtCut, errNow); err != nil {
 			return err
@@ -34,22 +42,31 @@ func (e *Expiry) Count(log *storage.Log, start uint64, s catalog.Settings, cut, 
 		first := max(start, youngAtCut)
 		a.young += max(first, log.Written().Offset) - first
 		a.aged += max(first, youngNow) - first
+		a.shortened = isShorter(limit, former)
 		return nil
 	}
-	if s.Cleanup&protocol.CleanupDelete == 0 {
-		s.Retention = 0
-	}
-	return errors.Join(count(&e.retention, s.Retention), count(&e.ttl, s.TTL))
+	return errors.Join(count(&e.retention, retentionInForce(was), retentionInForce(s)), count(&e.ttl, was.TTL, s.TTL))
 }
 
-// isMost reports whether at least half of the records have aged. A busy topic loses its oldest records all the time, so
-// a smaller share is no reason to refuse a restore.
-func (a aging) isMost() bool { return a.aged > 0 && 2*a.aged >= a.young }
+// retentionInForce returns a topic's retention, or 0 if its cleanup policy does not delete.
+func retentionInForce(s catalog.Settings) time.Duration {
+	if s.Cleanup&protocol.CleanupDelete == 0 {
+		return 0
+	}
+	return s.Retention
+}
 
-// Losses says, with the remedy, whether retention would take most of the topic at once, or the TTL any part of it, which
-// also ends unfinished jobs. A restore is then refused, unless the user allows that.
+// isShorter compares two limits, for which 0 means none.
+func isShorter(limit, other time.Duration) bool { return limit != 0 && (other == 0 || limit < other) }
+
+// isLoss reports whether at least half of the records have aged, or a lowered limit takes any. A busy topic loses its
+// oldest records all the time, so a smaller share is otherwise no reason to refuse a restore.
+func (a aging) isLoss() bool { return a.aged > 0 && (a.shortened || 2*a.aged >= a.young) }
+
+// Losses says, with the remedy, whether retention would take too much of the topic at once, or the TTL any part of it,
+// which also ends unfinished jobs. A restore is then refused, unless the user allows that.
 func (e *Expiry) Losses() (losses []string) {
-	if e.retention.isMost() {
+	if e.retention.isLoss() {
 		losses = append(losses, e.retentionLoss())
 	}
 	if a := e.ttl; a.aged > 0 {
@@ -61,13 +78,16 @@ func (e *Expiry) Losses() (losses []string) {
 
 // Notes says, with the remedy, what retention would remove if that is too little to be among the Losses.
 func (e *Expiry) Notes() []string {
-	if e.retention.aged == 0 || e.retention.isMost() {
+	if e.retention.aged == 0 || e.retention.isLoss() {
 		return nil
 	}
 	return []string{e.retentionLoss()}
 }
 
 func (e *Expiry) retentionLoss() string {
-	return fmt.Sprintf("retention would remove %d of %s at once; keep them with --set retention=DURATION",
-		e.retention.aged, display.Count(e.retention.young, "record"))
+	loss := fmt.Sprintf("would remove %d of %s at once", e.retention.aged, display.Count(e.retention.young, "record"))
+	if e.retention.shortened {
+		return "a retention shorter than the backup's " + loss + "; keep them with --set retention=0"
+	}
+	return "retention " + loss + "; keep them with --set retention=DURATION"
 }

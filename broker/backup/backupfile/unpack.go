@@ -36,7 +36,7 @@ type Options struct {
 	NewIDs      bool
 	AllowDamage bool // that the archive declares
 	Now         func() time.Time
-	Lifetimes   protocol.TopicSettings // retention and ttl for all topics, where it has them
+	Lifetimes   protocol.TopicSettings // the least retention and ttl of all topics, where it has them
 
 	// Logs, if not empty, is a directory that has the segments under their names in the archive, whose entries are empty
 	// then. The caller has verified every frame of those files.
@@ -120,6 +120,7 @@ type restored struct {
 	id     uint64 // after the restore
 	dir    string // below stage
 	known  catalog.Topic
+	stored catalog.Settings // as in the archive
 	expiry Expiry
 	parts  map[int]bool // partitions that have a file; true = a manifest
 }
@@ -341,22 +342,33 @@ func (r *restorer) topic(t *restored) (err error) {
 		}
 		return refuse("%s: %w", t.was.Topic, err)
 	}
+	t.stored = t.known.Settings
 	// The file stays as it is for the coordinators' topic, and for a topic in which the restore changes nothing.
 	if t.name == txn.Topic || t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
 		return nil
 	}
-	if v, ok := r.Lifetimes.Get(protocol.SettingRetention); ok {
-		t.known.Settings.Retention = catalog.Millis(v)
-	}
-	if v, ok := r.Lifetimes.Get(protocol.SettingTTL); ok {
-		t.known.Settings.TTL = catalog.Millis(v)
-	}
+	r.lengthen(t, protocol.SettingRetention, &t.known.Settings.Retention)
+	r.lengthen(t, protocol.SettingTTL, &t.known.Settings.TTL)
 	t.known.Name, t.known.ID = t.name, t.id
 	if err := t.known.Save(stage, t.dir); err != nil {
 		return err
 	}
 	// Save has kept the former settings in a .prev file, which does not belong in the restored directory.
 	return stage.Remove(path.Join(t.dir, catalog.File) + ".prev")
+}
+
+// lengthen raises a topic's limit to its value in Lifetimes. That value is for all topics, and lowering a longer limit
+// to it would remove messages of one topic in order to save those of another.
+func (r *restorer) lengthen(t *restored, id protocol.SettingID, limit *time.Duration) {
+	value, given := r.Lifetimes.Get(id)
+	if !given {
+		return
+	}
+	if isShorter(catalog.Millis(value), *limit) {
+		r.report.Notes = append(r.report.Notes, t.name+": it keeps its longer "+id.Spec().Name)
+		return
+	}
+	*limit = catalog.Millis(value)
 }
 
 // isDiskFailure reports whether the disk could not read an unpacked file, which says nothing about the archive.
@@ -419,7 +431,8 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 			return err
 		}
 		end, t := log.Written(), owners[dir]
-		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.report.Head.Cut, r.Now()) // Check reports what cannot be read
+		// Check reports what cannot be read.
+		_ = t.expiry.Count(log, log.Start(), t.stored, t.known.Settings, r.report.Head.Cut, r.Now())
 		if !r.mayBeOpen {
 			r.mayBeOpen, err = tracker.MayHaveOpenTransactions(stage, dir, log)
 		}

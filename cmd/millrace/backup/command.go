@@ -123,7 +123,7 @@ var Restore = cli.Command{
 		atVar(fs, &o.Point)
 		fs.BoolVar(&o.Point.Partial, "allow-partial", false, "use a point of a STORE even if it lacks topics")
 		settings := verb.NewSettings(protocol.Settings)
-		fs.Var(settings, "set", "change retention or ttl of all restored topics, as `NAME=VALUE`; repeatable")
+		fs.Var(settings, "set", "raise retention or ttl of topics that have less, as `NAME=VALUE`; repeatable")
 		return longRunning(func(ctx context.Context, c *cli.Call) error {
 			o.Settings = settings.List
 			for _, s := range o.Settings {
