@@ -241,6 +241,49 @@ func TestDeadLettersOfDeadLettersStop(t *testing.T) {
 	require.ErrorIs(t, err, protocol.BadRequest, "a topic is not its own dead letters")
 }
 
+func TestALetterWithNowhereToGoOutlastsItsFailures(t *testing.T) {
+	const failures = 12
+	for _, c := range []struct {
+		topic, queue, deadLetter string
+		stays                    bool
+	}{
+		{"t.dlq", settingrules.DeadLetterQueue, "", true},
+		{"t.dlq", "alerts", "", true},
+		{"failed", settingrules.DeadLetterQueue, protocol.NoDeadLetter, true},
+		{"t.dlq", "alerts", "hopeless", false},
+		{"t", "lossy", protocol.NoDeadLetter, false},
+	} {
+		t.Run(c.topic+" "+c.queue+" "+c.deadLetter, func(t *testing.T) {
+			disk := vfs.NewMem()
+			spec := group(c.queue)
+			spec.DeadLetter = c.deadLetter
+			attempts := 0
+			// The second broker takes the queue from what the first has stored.
+			for run := 1; run <= 2; run++ {
+				b := open(t, options(disk))
+				p := obtain(t, b, c.topic)
+				if run == 1 {
+					publish(t, p, "a")
+				}
+				w, _ := consume(t, p, spec, 1)
+				for range failures / 2 {
+					for _, grant := range lease(t, w, 1) {
+						settle(t, w, protocol.SettleNack, grant, 0)
+						attempts++
+					}
+				}
+				require.Equal(t, c.stays, account(t, p, c.queue).Ready == 1)
+				require.NoError(t, b.Close())
+			}
+			if c.stays {
+				require.Equal(t, failures, attempts)
+			} else {
+				require.Equal(t, 5, attempts)
+			}
+		})
+	}
+}
+
 func TestSubscriptionOutlivesRestartsAndItsNameGetsANewGeneration(t *testing.T) {
 	disk := vfs.NewMem()
 	ctx := context.Background()

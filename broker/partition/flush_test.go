@@ -94,7 +94,7 @@ func openUnflushed(t *testing.T) *Core {
 func markFirstDead(ctx context.Context, p *Core) error {
 	st := p.lockState()
 	q := st.findQueue(named("q"))
-	config := queue.ConfigOf(nil, true)
+	config := queue.ConfigOf("t", &protocol.SubscriptionSpec{})
 	config.DeadExpired = true
 	q.machine.SetConfig(config)
 	q.machine.Extend(1)

@@ -47,10 +47,7 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 			if mayPass(c.Err) {
 				return nil, q.part.partLog.At(c.Err)
 			}
-			// The header of a dead letter is the limit of the letter's job.
-			if first, _, _, _ := headers.Next(); string(first) != jobwire.HeaderOriginTopic {
-				limits[offset-base] = flow.MaxAttempts(headers)
-			}
+			limits[offset-base] = flow.MaxAttempts(headers)
 		}
 		return func(offset uint64) uint16 { return limits[offset-base] }, nil
 	}

@@ -166,7 +166,7 @@ func (st *state) restoreCheckpoint(body []byte) (table []byte, err error) {
 		if err := r.Decode(b.Subscription); err != nil {
 			return nil, err
 		}
-		machine, err := st.priorities.Restore(b.State, queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter))
+		machine, err := st.priorities.Restore(b.State, queue.ConfigOf(st.part.topic.Name(), &r.Spec))
 		if err != nil {
 			return nil, err
 		}

@@ -133,7 +133,7 @@ func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 		w.unfinished = w.unfinished.Add(flow.Range{Base: base, End: end})
 	}
 	w.deaths = q.collectDeaths(r.From)
-	config := queue.ConfigOf(q.spec.Settings, q.spec.DeadLetter != protocol.NoDeadLetter)
+	config := queue.ConfigOf(q.part.topic.Name(), &q.spec)
 	q.machine = st.priorities.Rewind(q.machine, r.From, r.End, config)
 	q.oweLetters()
 	w.waits, w.began = false, index

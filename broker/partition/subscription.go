@@ -75,7 +75,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 	st.saved.Dirty = true
 	st.traces.NoteSubscription(r, index, st.part.log.Written().Offset)
 	q := st.queues[r.Generation]
-	config := queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter)
+	config := queue.ConfigOf(st.part.topic.Name(), &r.Spec)
 	switch {
 	case r.Action == protocol.SubscriptionRemoved:
 		st.noteRemoved(r.Generation)

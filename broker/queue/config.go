@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Config is a subscription's settings in the form that its state machine uses.
@@ -30,12 +31,18 @@ type Config struct {
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
 }
 
-// ConfigOf converts the settings of a subscription. deadLetters says whether it has a dead-letter topic.
-func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
+// ConfigOf converts the definition of a subscription of the topic.
+func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
+	s := spec.Settings
+	deadLetters := spec.DeadLetter != protocol.NoDeadLetter
+	maxAttempts := uint16(s.Get(protocol.SettingMaxAttempts))
+	if settingrules.IsLastStop(topic, spec) {
+		maxAttempts = 0
+	}
 	ms := func(id protocol.SettingID) int64 { return int64(s.Get(id)) * int64(time.Millisecond) }
 	return Config{
 		Visibility: ms(protocol.SettingVisibility), BackoffMin: ms(protocol.SettingBackoffMin), BackoffMax: ms(protocol.SettingBackoffMax),
-		Jitter: uint32(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: uint16(s.Get(protocol.SettingMaxAttempts)),
+		Jitter: uint32(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: maxAttempts,
 		MaxInFlight: int(s.Get(protocol.SettingMaxInFlight)), ConsumerInFlight: int(s.Get(protocol.SettingConsumerInFlight)),
 		Ordered: s.Get(protocol.SettingOrdered) != 0, Strict: s.Get(protocol.SettingStrictLanes) != 0,
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),

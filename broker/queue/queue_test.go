@@ -17,7 +17,7 @@ import (
 const second = int64(1e9)
 
 // plain is a subscription with its default settings.
-func plain() Config { return ConfigOf(nil, true) }
+func plain() Config { return ConfigOf("t", &protocol.SubscriptionSpec{}) }
 
 // take leases up to n messages for a consumer.
 func take(q *Queue, consumer uint64, n int, now int64) []protocol.Grant {

@@ -47,7 +47,7 @@ func TestPauseStopsLeasing(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(2)
 	held := take(q, 1, 1, 0)
-	q.SetConfig(ConfigOf(protocol.SubscriptionSettings{}.WithPaused(true), true))
+	q.SetConfig(ConfigOf("t", &protocol.SubscriptionSpec{Settings: protocol.SubscriptionSettings{}.WithPaused(true)}))
 	require.Empty(t, take(q, 1, 1, 0))
 	ready, met := q.Leasable(1)
 	require.Zero(t, ready)

@@ -62,6 +62,22 @@ func TestFailedCommandIsRetriedThenDeadLettered(t *testing.T) {
 	})
 }
 
+func TestACommandThatFailsOnADeadLetterKeepsIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "jobs", "m", "--max-attempts", "1")
+		must(t, b, "", "consume", "jobs", "--queue", "w", "-n", "1", "--exec", "exit 1")
+		testenv.Sleep(settle)
+		require.Contains(t, must(t, b, "", "queues", "show", "jobs.dlq", "dead-letters"), "max_attempts does not apply")
+
+		must(t, b, "", "queues", "set", "jobs.dlq", "dead-letters", "backoff_min=1ms")
+		reprocess := `test "$MILLRACE_ATTEMPT" -ge 7`
+		got := talk(b, "", "consume", "jobs.dlq", "--queue", "dead-letters", "-n", "1", "--exec", reprocess)
+		require.Contains(t, got.stderr, "jobs.dlq/0@0 attempt 5 exit 1 → retry")
+		require.Equal(t, "1 acked", account(t, b, "jobs.dlq", "dead-letters"))
+	})
+}
+
 func TestPermanentFailureIsDeadLetteredImmediately(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

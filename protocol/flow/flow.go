@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -48,6 +49,10 @@ const (
 func MaxAttempts(headers protocol.Headers) uint16 {
 	text, has := headers.Get(HeaderMaxAttempts)
 	if !has {
+		return 0
+	}
+	// The header of a dead letter is the limit of the letter's job.
+	if first, _, _, _ := headers.Next(); string(first) == jobwire.HeaderOriginTopic {
 		return 0
 	}
 	n, err := strconv.ParseUint(string(text), 10, 16)

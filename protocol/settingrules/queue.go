@@ -3,6 +3,7 @@ package settingrules
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -15,6 +16,13 @@ import (
 
 // DeadLetterQueue is the queue of a dead-letter topic that redrives use.
 const DeadLetterQueue = "dead-letters"
+
+// IsLastStop reports whether a queue of the topic holds dead letters and has no dead-letter topic for them. A letter
+// that ran out of attempts there would be lost, so the queue's max_attempts does not apply.
+func IsLastStop(topic string, spec *protocol.SubscriptionSpec) bool {
+	holdsLetters := spec.Name == DeadLetterQueue || strings.HasSuffix(topic, protocol.DeadLetterSuffix)
+	return holdsLetters && spec.DeadLetter == protocol.NoDeadLetter
+}
 
 // ApplyToQueue returns the settings of a queue after a change.
 func ApplyToQueue(current, change protocol.SubscriptionSettings) protocol.SubscriptionSettings {

@@ -360,7 +360,7 @@ func (x *executor) printOutcome(d *client.Delivery, exit int, outcome, reason st
 // remember saves the queue's settings from info, from which the reports of failed attempts take the attempt limit and
 // the backoff.
 func (w *worker) remember(info protocol.SubscriptionInfo) {
-	config := queue.ConfigOf(info.Spec.Settings, false)
+	config := queue.ConfigOf(w.c.Args[0], &info.Spec)
 	w.config.Store(&config)
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Ls is the command queues ls.
@@ -222,6 +223,9 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		dead := facts.DeadLetters
 		if dead == "" {
 			dead = "none"
+		}
+		if settingrules.IsLastStop(topic, &info.Spec) {
+			dead = "none; max_attempts does not apply, so letters that fail stay here"
 		}
 		settings.Add([]string{"  dead letters", dead})
 		settings.Add([]string{"  match", filterText(facts.Match)})
