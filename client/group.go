@@ -73,10 +73,11 @@ func (c *Client) JoinGroup(name string, topics []string, opts ...GroupOption) (*
 // member dies, records after the last commit are processed again. GroupBatch.Commit, GroupBatch.CommitAt
 // and Group.Commit commit synchronously, with or without ManualCommit.
 //
-// When a partition moves to another member, its current batch ends before the next record, and the loop
-// has 300 ms to finish. After that, the batch's commit returns ErrFenced and the next owner reads it
-// again. Other partitions are not interrupted. A member whose session times out is removed from the group:
-// its commits in reassigned partitions return ErrFenced, and it joins again. See GroupHooks.
+// When a partition moves to another member, its current batch ends before the next record. The move
+// waits until the loop asks for the next batch, for up to 5 min. After that, the batch's commit returns
+// ErrFenced and the next owner reads it again. Other partitions keep their owners. A member whose session
+// times out is removed from the group: its commits in reassigned partitions return ErrFenced, and it joins
+// again. See GroupHooks.
 //
 // Lost connections and transient errors are retried. A member that reconnects in time keeps its
 // partitions.

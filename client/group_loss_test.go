@@ -77,9 +77,9 @@ func TestGroupCommitAfterReassignmentIsFenced(t *testing.T) {
 		admin := open(t, b.Addr())
 		topicOf(t, admin, 2)
 		share(t, admin, 2, 3)
-		ctx, cancel := context.WithCancel(within(t))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // longer than the hand-over
 		defer cancel()
-		slow := joinGroup(t, another(t, b.Addr()), client.ManualCommit())
+		slow := joinGroup(t, another(t, b.Addr()), client.ManualCommit(), client.MaxHold(0))
 		got, moved := make(chan *client.GroupBatch, 2), make(chan struct{})
 		ended := during(t, func() error {
 			seen := false
@@ -100,7 +100,7 @@ func TestGroupCommitAfterReassignmentIsFenced(t *testing.T) {
 			batch := <-got
 			mine[batch.Partition()] = batch
 		}
-		for batch, err := range joinGroup(t, another(t, b.Addr()), client.ManualCommit()).Batches(within(t)) {
+		for batch, err := range joinGroup(t, another(t, b.Addr()), client.ManualCommit()).Batches(ctx) {
 			require.NoError(t, err)
 			n := batch.Partition()
 			require.NoError(t, batch.Commit(within(t)))

@@ -33,7 +33,7 @@ type GroupHooks struct {
 // newGroupConfig applies the options to the defaults. It returns all invalid names and options together, so that a
 // program sees every mistake at once.
 func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Config, error) {
-	c := group.Config{Group: name, From: protocol.Start, Credit: 4 << 20, Hold: 5 * time.Minute}
+	c := group.Config{Group: name, From: protocol.Start, Patient: true, Credit: 4 << 20, Hold: 5 * time.Minute}
 	c.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
 	errs := []error{checkGroup(name, c.Topics...)}
 	if n := len(c.Topics); n == 0 || n > protocol.MaxGroupTopics {
@@ -71,8 +71,8 @@ func Instance(name string) GroupOption {
 	}
 }
 
-// Patient makes a rebalance wait up to 5 min for this member to release a partition. Use it for slow
-// batches that should not be repeated.
+// Patient makes a rebalance wait up to 5 min for this member to release a partition. That is the default,
+// so the option changes nothing.
 func Patient() GroupOption {
 	return func(c *group.Config) error {
 		c.Patient = true

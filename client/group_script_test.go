@@ -153,9 +153,6 @@ func (c *teller) tell(p *protocol.GroupPush) {
 	if p.HeartbeatMillis == 0 {
 		p.HeartbeatMillis, p.SessionMillis, p.HandoffMillis = 60_000, 120_000, 700
 	}
-	if p.GraceMillis == 0 {
-		p.GraceMillis = 60_000
-	}
 	c.Reply(c.join, p)
 }
 

@@ -2,12 +2,15 @@ package client_test
 
 import (
 	"context"
+	"fmt"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -110,5 +113,58 @@ func TestGroupStartsFreshAfterDeletion(t *testing.T) {
 		}
 		_, err := c.DeleteGroup(within(t), "")
 		require.ErrorIs(t, err, protocol.BadName)
+	})
+}
+
+func TestGroupRebalanceWaitsForTheRecordInProgress(t *testing.T) {
+	for partition := range uint32(2) { // one of them moves
+		runSubtest(t, fmt.Sprint(partition), func(t *testing.T) {
+			b := testenv.Start(t)
+			c := open(t, b.Addr())
+			topicOf(t, c, 2)
+			m := client.Message{Topic: "t", Partition: client.Partition(partition)}
+			require.NoError(t, producer(t, c).SendAtomic(t.Context(), m, m, m))
+			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+			defer cancel()
+			started := make(chan uint64, 10)
+			var members sync.WaitGroup
+			join := func() {
+				g := joinGroup(t, another(t, b.Addr()))
+				members.Go(func() {
+					for batch, err := range g.Batches(ctx) {
+						if err != nil {
+							return
+						}
+						for rec := range batch.Records() {
+							started <- rec.Offset
+							time.Sleep(4 * time.Minute)
+						}
+					}
+				})
+			}
+			join()
+			offsets := []uint64{<-started}
+			join()
+			members.Wait()
+			close(started)
+			for offset := range started {
+				offsets = append(offsets, offset)
+			}
+			require.Equal(t, []uint64{0, 1, 2}, offsets)
+		})
+	}
+}
+
+func TestGroupStuckLoopDoesNotHoldUpARebalance(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		conn, m := enter(t, listenScript(t), client.MaxHold(time.Second))
+		conn.tell(assigned(start(0, 1, 0)))
+		conn.until("subscribe t/0:1 0")
+		conn.Deliver(conn.subs["t/0"], 0, 4, clienttest.Stored(0, "a"))
+		m.next()
+		conn.tell(&protocol.GroupPush{Revoke: heldAt(0, 1), HeartbeatMillis: 500, SessionMillis: 60_000})
+		conn.until("leave")
+		m.done()
+		require.ErrorIs(t, m.fails(), client.ErrStuck)
 	})
 }

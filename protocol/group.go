@@ -105,7 +105,7 @@ type GroupPush struct {
 	Epoch           uint64          // the number of target assignments computed so far
 	SessionMillis   uint32          // the member is removed after this much silence (6 s, 10 s with an instance name, or as requested)
 	HeartbeatMillis uint32          // the interval of GROUP_HEARTBEAT: a third of the session, at most 2 s
-	GraceMillis     uint32          // after a revoke: time to finish or abandon current work before committing and releasing (300 ms)
+	GraceMillis     uint32          // after a revoke: time to finish current work, without GroupPatient (300 ms)
 	HandoffMillis   uint32          // after a revoke: time until the partition is reassigned anyway (700 ms; 5 min with GroupPatient)
 	Lost            []GroupHeld     `wire:"max=MaxGroupPush"` // reassigned or deleted: drop at once if held under this epoch; no release is needed, and commits are refused
 	Revoke          []GroupHeld     `wire:"max=MaxGroupPush"` // stop fetching, finish or abandon within graceMillis, COMMIT, then GROUP_RELEASED

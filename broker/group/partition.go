@@ -100,9 +100,8 @@ func (g *Group) advance(p *partition, now int64) {
 			return
 		}
 		wait := g.c.Handoff
-		// A patient owner gets more time. So does a restored static one, because its record does not say whether it is
-		// patient.
-		if p.owner.patient || p.owner.restored && p.owner.instance != "" {
+		// A patient owner gets more time. So does a restored one, because its record does not say whether it is patient.
+		if p.owner.patient || p.owner.restored {
 			wait = cmp.Or(p.owner.handoff, g.c.Patient)
 		}
 		g.setState(p, revoking)

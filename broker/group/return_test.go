@@ -59,11 +59,14 @@ func TestAMemberThatReturnsWaitsForTopicsThatAreGone(t *testing.T) {
 	require.Equal(t, 3, g.member(1).holds)
 }
 
-// The OWNER record of an instance does not say whether it is patient, so its partitions wait until it has said so.
-func TestRestoredInstanceKeepsRevokedPartitionsUntilItReturns(t *testing.T) {
-	for _, patient := range []bool{true, false} {
+// The OWNER record of a member does not say whether it is patient, so its partitions wait until it has said so.
+func TestRestoredMemberKeepsRevokedPartitionsUntilItReturns(t *testing.T) {
+	for _, c := range []struct {
+		instance string
+		patient  bool
+	}{{"i", true}, {"i", false}, {"", true}, {"", false}} {
 		g := New("g", DefaultConfig())
-		_, err := g.Topic(0, "t", 2, []Owner{{1, 1, "i"}, {1, 1, "i"}})
+		_, err := g.Topic(0, "t", 2, []Owner{{1, 1, c.instance}, {1, 1, c.instance}})
 		require.NoError(t, err)
 		join(t, g, 0, 2, 2, "t")
 		run := func(from, to int64) {
@@ -73,10 +76,10 @@ func TestRestoredInstanceKeepsRevokedPartitionsUntilItReturns(t *testing.T) {
 		}
 		run(0, 3000*ms)
 		require.Zero(t, g.Counts().Forced)
-		_, err = g.Join(3000*ms, Join{Member: 1, Connection: 1, Instance: "i", Topics: []string{"t"}, Returns: true, Patient: patient,
-			Held: []Grant{{Partition{"t", 0}, 1}, {Partition{"t", 1}, 1}}})
+		_, err = g.Join(3000*ms, Join{Member: 1, Connection: 1, Instance: c.instance, Topics: []string{"t"},
+			Returns: true, Patient: c.patient, Held: []Grant{{Partition{"t", 0}, 1}, {Partition{"t", 1}, 1}}})
 		require.NoError(t, err)
 		run(3000*ms, 4000*ms)
-		require.Equal(t, patient, g.Counts().Forced == 0)
+		require.Equal(t, c.patient, g.Counts().Forced == 0)
 	}
 }

@@ -162,7 +162,7 @@ func (c *memoryConn) join(h *protocol.Header, name string, args []byte) (Message
 
 // groupTimes returns a push with only the session, heartbeat and handoff times set.
 func groupTimes() protocol.GroupPush {
-	return protocol.GroupPush{SessionMillis: 6000, HeartbeatMillis: 2000, GraceMillis: 300, HandoffMillis: 700}
+	return protocol.GroupPush{SessionMillis: 6000, HeartbeatMillis: 2000, GraceMillis: 300, HandoffMillis: 300_000}
 }
 
 // member handles a member's GROUP_HEARTBEAT, GROUP_RELEASED or GROUP_LEAVE. The caller holds mu.

@@ -229,7 +229,7 @@ var Messages = []MessageSpec{
 		{"epoch", "u64", "", "the number of target assignments computed so far", nil},
 		{"sessionMillis", "u32", "", "the member is removed after this much silence (6 s, 10 s with an instance name, or as requested)", nil},
 		{"heartbeatMillis", "u32", "", "the interval of GROUP_HEARTBEAT: a third of the session, at most 2 s", nil},
-		{"graceMillis", "u32", "", "after a revoke: time to finish or abandon current work before committing and releasing (300 ms)", nil},
+		{"graceMillis", "u32", "", "after a revoke: time to finish current work, without GroupPatient (300 ms)", nil},
 		{"handoffMillis", "u32", "", "after a revoke: time until the partition is reassigned anyway (700 ms; 5 min with GroupPatient)", nil},
 		{"lost", "list", "", "reassigned or deleted: drop at once if held under this epoch; no release is needed, and commits are refused", []MessageField{
 			{"groupheld", "groupheld", "", "", nil},

@@ -39,7 +39,6 @@ type claim struct {
 
 	// guarded by the member's mu
 	phase        phase
-	grace        int64             // while revoking: when the current batch is abandoned
 	from         protocol.Position // where to start, until started is set
 	started      bool              // next is known
 	next         uint64            // first offset not yet passed to the loop
@@ -142,12 +141,12 @@ func (m *Member) stop(c *claim) (sub uint32) {
 	return sub
 }
 
-// revoke starts giving up a claim. The loop may finish its current batch until the time grace. The caller holds mu.
-func (m *Member) revoke(c *claim, grace int64) {
+// revoke starts giving up a claim. Its current batch ends before the next record. The caller holds mu.
+func (m *Member) revoke(c *claim) {
 	if c.phase != held {
 		return
 	}
-	c.phase, c.grace = revoking, grace
+	c.phase = revoking
 	c.quit.Store(true)
 	m.ending = append(m.ending, c)
 }
@@ -210,12 +209,11 @@ func fencedBy(cause error) error {
 	return fmt.Errorf("%w (%w)", ErrFenced, cause)
 }
 
-// advanceRevoked takes each revoked claim as far as it can go: it stops reading, waits for the loop's current batch or
-// the grace period, calls the Revoking hook, waits for the claim's commits, and tells the coordinator. It returns the
-// time at which the next grace period ends.
-func (m *Member) advanceRevoked(now int64) (due int64) {
-	due = 1 << 62
-	// Stop reading the revoked claims, and collect those whose batch is finished or whose grace period is over.
+// advanceRevoked takes each revoked claim as far as it can go: it stops reading, waits for the loop's current batch,
+// calls the Revoking hook, waits for the claim's commits, and tells the coordinator. The wait for the batch needs no
+// timer: the coordinator takes the partition after its handoff time, and checkStuck makes a stuck member leave.
+func (m *Member) advanceRevoked() {
+	// Stop reading the revoked claims, and collect those that wait for no batch.
 	m.mu.Lock()
 	subs := m.stale // subscriptions that resubscribe has replaced are ended here too
 	m.stale = nil
@@ -224,14 +222,10 @@ func (m *Member) advanceRevoked(now int64) (due int64) {
 		if c.sub != 0 {
 			subs = append(subs, m.stop(c))
 		}
-		switch {
-		case c.phase != revoking || c.revokeQueued:
-			// The claim is past this step already.
-		case !c.hasBatch || c.grace <= now:
+		awaitsBatch := c.hasBatch && !m.leaving
+		if c.phase == revoking && !c.revokeQueued && !awaitsBatch {
 			c.revokeQueued = true
 			ready = append(ready, c)
-		default:
-			due = min(due, c.grace)
 		}
 	}
 	m.mu.Unlock()
@@ -254,7 +248,6 @@ func (m *Member) advanceRevoked(now int64) (due int64) {
 	if len(list) > 0 && !leaving { // a member that is leaving does not release partitions one by one
 		m.release(list)
 	}
-	return due
 }
 
 // release sends GROUP_RELEASED: the member has stopped reading the claims, and their commits are answered. If the

@@ -147,7 +147,7 @@ func (m *Member) shutdown() {
 	m.mu.Lock()
 	m.leaving = true
 	for _, c := range m.order {
-		m.revoke(c, 0)
+		m.revoke(c)
 	}
 	idle := m.sendConn == nil && m.dirty.Len() == 0 && !m.hooksRunning
 	m.mu.Unlock()
@@ -443,11 +443,11 @@ func (m *Member) step() (due int64) {
 		m.subscribe(now)
 	}
 	m.send()
-	graceEnds := m.advanceRevoked(now)
+	m.advanceRevoked()
 	m.reportLosses()
 	m.leaveGroup()
 	// Find the earliest time at which something is due.
-	due = min(m.heartbeatAt, graceEnds)
+	due = m.heartbeatAt
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.joined && !brokerStopping {
@@ -505,7 +505,7 @@ func (m *Member) checkStuck(now int64) {
 	stuck := !m.leaving
 	m.leaving = true
 	for _, c := range m.order {
-		m.revoke(c, 0)
+		m.revoke(c)
 	}
 	m.mu.Unlock()
 	if stuck {

@@ -192,7 +192,6 @@ func displacedByItself(err error) bool {
 // those to give up, then the new ones. A partition that was already given up is only confirmed as released. New ones
 // are read after the Assigned hook.
 func (m *Member) applyPush(p *protocol.GroupPush) {
-	now := m.now()
 	m.mu.Lock()
 	for _, l := range p.Lost {
 		for _, it := range l.Items {
@@ -208,7 +207,7 @@ func (m *Member) applyPush(p *protocol.GroupPush) {
 				m.released = append(m.released, &claim{topic: l.Topic, partition: it.Partition, epoch: it.Epoch})
 				continue
 			}
-			m.revoke(c, now+int64(m.times.GraceMillis)*1e6)
+			m.revoke(c)
 		}
 	}
 	m.mu.Unlock()

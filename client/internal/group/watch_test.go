@@ -43,7 +43,6 @@ func TestGroupMaxHoldDetectsStuckLoop(t *testing.T) {
 	require.ErrorIs(t, m.err, ErrStuck)
 	require.True(t, m.leaving)
 	require.Equal(t, revoking, m.order[0].phase)
-	require.Zero(t, m.order[0].grace, "what is in hand is abandoned")
 
 	m = idler(10 * time.Second)
 	m.busy.Store(true)

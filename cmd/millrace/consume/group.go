@@ -141,7 +141,7 @@ func (m *groupConsumer) options() []client.GroupOption {
 		opts = append(opts, client.SessionTimeout(o.group.session))
 	}
 	if o.exec != "" { // commands can be slow, and should not run twice
-		opts = append(opts, client.Patient(), client.MaxHold(0))
+		opts = append(opts, client.MaxHold(0))
 	}
 	return opts
 }

@@ -63,7 +63,6 @@ func (w *groups) chooseStyle() {
 	}
 	maybe(w.style.commits == manualCommits || w.style.commits == backgroundCommits, client.ManualCommit())
 	maybe(w.On("groups.short_sessions", 60), client.SessionTimeout(1500*time.Millisecond))
-	maybe(w.On("groups.patient", 15), client.Patient())
 	w.style.maxHold = w.style.stalls && w.On("groups.max_hold", 50)
 	maybe(w.style.maxHold, client.MaxHold(time.Second))
 	w.history.CommitsAll = w.style.commits != backgroundCommits
