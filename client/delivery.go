@@ -129,6 +129,7 @@ func (d *Delivery) Nack(ctx context.Context, reason string) error {
 func (d *Delivery) NackIn(ctx context.Context, delay time.Duration, reason string) error {
 	n, err := leaseMillis("NackIn", delay, 49*24)
 	if err != nil {
+		queue.FailedWith(&d.leased, err)
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleNack, n, reason)
@@ -139,6 +140,7 @@ func (d *Delivery) NackIn(ctx context.Context, delay time.Duration, reason strin
 func (d *Delivery) Snooze(ctx context.Context, delay time.Duration, reason string) error {
 	n, err := leaseMillis("Snooze", delay, 49*24)
 	if err != nil {
+		queue.FailedWith(&d.leased, err)
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleSnooze, n, reason)

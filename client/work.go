@@ -70,6 +70,9 @@ type Handler func(ctx context.Context, d *Delivery) error
 // If a handler settles its delivery itself, its result is ignored. A worker does not wait for its
 // settlement to become durable; one that fails is logged and passed to QueueHooks.LeaseLost.
 //
+// If a handler returns nil although its last settlement has failed, such as a refused Then, that failure is
+// its result, unless it was a plain Ack. To end the job without its follow-ups, call Ack.
+//
 // If a limit of the broker (protocol.Throttled, Quota or NoSpace) refuses Then, Batch, Emit, AckAndSendAtomic
 // or a large result, the call is repeated for up to 5 s, or 20 s while other jobs get past the limit, and then
 // returns the refusal. If a handler returns an error or times out after a limit has refused its last

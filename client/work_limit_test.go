@@ -326,3 +326,57 @@ func TestLimitOnExtensionsCostsNoAttempt(t *testing.T) {
 		})
 	}
 }
+
+func TestNilDoesNotAckAJobWhoseSettlementFailed(t *testing.T) {
+	missing := client.Message{Topic: "missing"}
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for name, c := range map[string]struct {
+		settle      client.Handler
+		acked, dead uint64
+	}{
+		"at a limit": {settle: continueInFullTopic},
+		"Then": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return d.Then(ctx, missing)
+		}},
+		"Emit": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return d.Emit(ctx, missing)
+		}},
+		"Batch": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return d.Batch(ctx, nil, missing)
+		}},
+		"AckWithResult": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return d.AckWithResult(ctx, "\xff")
+		}},
+		"Nack": {dead: 1, settle: func(_ context.Context, d *client.Delivery) error { return d.Nack(cancelled, "no") }},
+		"Snooze": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return d.Snooze(ctx, -time.Second, "")
+		}},
+		"Ack": {acked: 1, settle: func(_ context.Context, d *client.Delivery) error { return d.Ack(cancelled) }},
+		"Ack after Then": {acked: 1, settle: func(ctx context.Context, d *client.Delivery) error {
+			return errors.Join(d.Then(ctx, missing), d.Ack(ctx))
+		}},
+	} {
+		runSubtest(t, name+"/Work", func(t *testing.T) {
+			s := newLimitScene(t, 1)
+			s.workFor(time.Minute, func(ctx context.Context, d *client.Delivery) error {
+				assert.Error(t, c.settle(ctx, d))
+				return nil
+			})
+			s.requireEnded(c.acked, c.dead)
+		})
+		runSubtest(t, name+"/WorkMany", func(t *testing.T) {
+			s := newLimitScene(t, 2)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			err := s.queue.WorkMany(ctx, client.SetOptions{}, func(ctx context.Context, set []*client.Delivery) error {
+				if set[0].Offset == 0 {
+					assert.Error(t, c.settle(ctx, set[0]))
+				}
+				return nil
+			})
+			require.NoError(t, err)
+			s.requireEnded(c.acked+1, c.dead)
+		})
+	}
+}

@@ -39,6 +39,7 @@ type Delivery struct {
 	at          int                     // index in from.held, while it is not freed
 	cancel      context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
 	report      *report                 // nil until the application reports progress
+	endErr      error                   // why the last attempt to settle it failed; see resultOfNil
 	limit       error                   // set if a limit of the broker has refused its last settlement
 	followUps   int                     // see CountFollowUps
 
@@ -110,6 +111,18 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 //
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
+	err := d.settleAndWait(ctx, verb, millis, reason)
+	// A plain ack shows that the program has handled the job, so a handler that then returns nil may still ack it.
+	if isPlainAck := verb == protocol.SettleAck && reason == ""; isPlainAck && err != nil {
+		d.from.mu.Lock()
+		d.endErr = nil
+		d.from.mu.Unlock()
+	}
+	return err
+}
+
+// settleAndWait sends the settlement of Settle, and waits for its outcome.
+func (d *Delivery) settleAndWait(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
 	if err := contextError(ctx); err != nil {
 		FailedWith(d, err)
 		return err
@@ -134,8 +147,8 @@ func (d *Delivery) Attempting() {
 func (d *Delivery) Failed() { FailedWith(d, nil) }
 
 // FailedWith reports that an attempt to settle d failed with err before a SETTLE was sent, for example in a transaction
-// or while publishing follow-ups. The consumer needs this to know when to stop extending the lease, and whether a limit
-// is to blame.
+// or while publishing follow-ups. The consumer needs this to know when to stop extending the lease, whether a limit
+// is to blame, and that a handler's nil must not ack d.
 func FailedWith(d *Delivery, err error) {
 	if IsLimit(err) {
 		d.from.logLimit(err)

@@ -92,9 +92,10 @@ func (c *consumer) logLimit(err error) {
 	}
 }
 
-// noteFailure records whether a limit is why d is not settled. An error that is no answer of the broker, such as the
-// handler's deadline, leaves an earlier refusal in force. The caller holds mu.
+// noteFailure records why d is not settled, and whether a limit is to blame. An error that is no answer of the broker,
+// such as the handler's deadline, leaves an earlier refusal by a limit in force. The caller holds mu.
 func (c *consumer) noteFailure(d *Delivery, err error) {
+	d.endErr = err
 	switch {
 	case IsLimit(err):
 		d.limit = err

@@ -228,7 +228,24 @@ func (w *workerGroup) finish(j *job, err error) {
 		w.c.unwatch(j.d)
 		return
 	}
+	if err == nil {
+		var settledByHandler bool
+		settledByHandler, err = w.c.resultOfNil(j.d)
+		if settledByHandler {
+			w.c.unwatch(j.d)
+			return
+		}
+	}
 	w.settleByResult(j.d, err)
+}
+
+// resultOfNil returns what it means that the handler of d has returned nil. If its last attempt to settle d failed,
+// that error is its result: an ack would drop the follow-ups, result or retry that it asked for. If it has begun a
+// settlement, that one decides alone, because it may still fail.
+func (c *consumer) resultOfNil(d *Delivery) (settledByHandler bool, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return d.state >= settling, d.endErr
 }
 
 // call runs the handler of a job or of a set, and converts a panic into an error.
