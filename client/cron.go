@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // Headers that the broker adds to the messages of a recurring schedule.
@@ -128,6 +129,11 @@ func (s *Cron) spec() (spec cronwire.Spec, err error) {
 		return spec, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown priority %d", s.Lane)}
 	case s.Every != 0:
 		expression = "@every " + s.Every.String()
+	}
+	for _, h := range s.Headers {
+		if err := flow.CheckHeader(h.Name, h.Value); err != nil {
+			return spec, err
+		}
 	}
 	headers, err := appendHeaders(nil, s.Headers)
 	if err != nil {

@@ -314,3 +314,17 @@ func TestCommandsCancelAdditionalSuccessorsAndDeadFirstJobs(t *testing.T) {
 		require.NotContains(t, run("dlq ls t"), "bug")
 	})
 }
+
+func TestProduceRefusesInvalidLimitsInHeaders(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		for _, header := range []string{"x-max-attempts=0", "x-timeout-ms:5s"} {
+			refused := talk(b, "", "produce", "t", "a", "-H", header)
+			require.Equal(t, cli.ExitUsage, refused.code)
+			require.Contains(t, refused.stderr, "must be a whole number")
+		}
+		refused := talk(b, `{"value":"a","headers":{"x-timeout-ms":"5s"}}`, "produce", "t", "--input", "json")
+		require.NotZero(t, refused.code)
+		require.Contains(t, refused.stderr, "must be a whole number")
+	})
+}

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 var produceCommand = cli.Command{
@@ -180,8 +181,7 @@ type headersFlag []client.Header
 func (h *headersFlag) Set(text string) error {
 	name, value, ok := strings.Cut(text, ":")
 	if i := strings.IndexByte(name, '='); i > 0 && (!ok || strings.HasPrefix(value, "//")) {
-		*h = append(*h, client.Header{Name: text[:i], Value: []byte(text[i+1:])})
-		return nil
+		return h.add(text[:i], text[i+1:])
 	}
 	if !ok || name == "" || name[0] == '=' {
 		return errors.New("not NAME:VALUE or NAME=VALUE")
@@ -189,7 +189,15 @@ func (h *headersFlag) Set(text string) error {
 	if strings.Contains(name, "=") {
 		return fmt.Errorf("either = or : could end the name; write %s", strings.Replace(text, "=", ":", 1))
 	}
-	*h = append(*h, client.Header{Name: name, Value: []byte(strings.TrimPrefix(value, " "))})
+	return h.add(name, strings.TrimPrefix(value, " "))
+}
+
+// add checks a header, and appends it.
+func (h *headersFlag) add(name, value string) error {
+	if err := flow.CheckHeader(name, []byte(value)); err != nil {
+		return err
+	}
+	*h = append(*h, client.Header{Name: name, Value: []byte(value)})
 	return nil
 }
 

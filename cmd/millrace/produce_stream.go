@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // stream sends many messages without waiting for each.
@@ -273,6 +274,11 @@ func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Messag
 	read, err := recordjson.Parse(line, "--input json")
 	if err != nil {
 		return m, false, err
+	}
+	for _, h := range read.Headers {
+		if err := flow.CheckHeader(h.Name, h.Value); err != nil {
+			return m, false, err
+		}
 	}
 	m = o.message(topic, read.Key, read.Value)
 	m.ID, m.Headers = read.ID, append(read.Headers, m.Headers...)

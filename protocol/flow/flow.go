@@ -10,6 +10,7 @@ package flow
 
 import (
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -43,7 +44,28 @@ const (
 	HeaderParts       = "x-parts"        // of a callback: the number of its parts
 	HeaderBatch       = "x-batch"        // of a callback: its Layout
 	HeaderMaxAttempts = "x-max-attempts" // replaces the queue's max_attempts
+	HeaderTimeout     = "x-timeout-ms"   // replaces the worker's time limit for a handler
 )
+
+// CheckHeader refuses a header that gives a job a limit which queues or workers could not apply.
+//
+// Errors: BadRequest.
+func CheckHeader(name string, value []byte) error {
+	var highest uint64
+	switch name {
+	case HeaderMaxAttempts:
+		highest = math.MaxUint16
+	case HeaderTimeout:
+		highest = math.MaxInt32
+	default:
+		return nil
+	}
+	n, err := strconv.ParseUint(string(value), 10, 64)
+	if err != nil || n == 0 || n > highest {
+		return Refusal("header %s: is %.100q, must be a whole number from 1 to %d", name, value, highest)
+	}
+	return nil
+}
 
 // MaxAttempts returns a job's own limit on attempts, or 0 if it has no valid one.
 func MaxAttempts(headers protocol.Headers) uint16 {

@@ -79,6 +79,14 @@ func (b *jobBatch) UnmarshalJSON(raw []byte) error {
 	return nil
 }
 
+// withHeader checks a header that a request gives for a message, and adds it.
+func withHeader(headers protocol.Headers, name string, value []byte) (protocol.Headers, error) {
+	if err := flow.CheckHeader(name, value); err != nil {
+		return nil, err
+	}
+	return headers.Append(name, value)
+}
+
 // withMaxAttempts adds the header for the field max_attempts, unless n is nil.
 func withMaxAttempts(headers protocol.Headers, n *uint16) (protocol.Headers, error) {
 	if n == nil {
@@ -116,7 +124,7 @@ func parseStep(raw []byte, now time.Time) (s flow.Step, err error) {
 		s.Prelude.Flags, s.Prelude.Lane = s.Prelude.Flags|protocol.FlagLane, lane
 	}
 	for _, h := range content.Headers {
-		if s.Headers, err = s.Headers.Append(h.Name, h.Value); err != nil {
+		if s.Headers, err = withHeader(s.Headers, h.Name, h.Value); err != nil {
 			return s, err
 		}
 	}

@@ -424,3 +424,27 @@ func TestCancellingAFlowReportsSuccessorsWithoutRights(t *testing.T) {
 		worker.ok("GET"+q+"/job/flow"+firstJob).has("steps.0.also.*.state", "cancelled")
 	})
 }
+
+func TestInvalidLimitsInHeadersAreRefused(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		first := a.startFlow("")
+		for name, values := range map[string][]string{
+			"x-max-attempts": {"0", "65536", "many", ""},
+			"x-timeout-ms":   {"0", "2147483648", "5s", "-1"},
+		} {
+			for _, value := range values {
+				refused := func(request, body string) { a.do(request, body).problem(400, "BAD_REQUEST", name) }
+				headers := fmt.Sprintf(`"headers":{%q:%q}`, name, value)
+				refused("POST /v1/topics/t/messages?header="+name+":"+value, "a")
+				refused("POST /v1/topics/t/publish", `{"text":"a",`+headers+`}`)
+				refused("POST /v1/transactions", `{"messages":[{"topic":"t","value":"a",`+headers+`}]}`)
+				refused("POST"+q+"/ack", first.receipts(`"then":[{"value":"a",`+headers+`}]`))
+				refused("PUT /v1/topics/t/cron/s", `{"cron":"0 9 * * *",`+headers+`}`)
+				a.lines().do("POST /v1/topics/t/messages", `{"value":"a",`+headers+`}`).problem(400, "BAD_REQUEST", name)
+				a.do(postBatch, `{"value":"a",`+headers+`}`).has("results.0.error.code", "BAD_REQUEST")
+			}
+		}
+		a.ok("POST /v1/topics/t/messages?header=x-max-attempts:65535&header=x-timeout-ms:2147483647", "a")
+	})
+}

@@ -127,7 +127,7 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 		if !ok || strings.Contains(name, "=") { // type=order:placed was meant as the header type
 			return nil, badRequest(`"header": %.100q is not name:value`, header)
 		}
-		if p.defaults.headers, err = p.defaults.headers.Append(name, []byte(value)); err != nil {
+		if p.defaults.headers, err = withHeader(p.defaults.headers, name, []byte(value)); err != nil {
 			return nil, err
 		}
 	}
@@ -286,7 +286,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]newMessage, error)
 			m.lane = parsed.Lane.Number()
 		}
 		for _, h := range parsed.Headers {
-			if m.headers, err = m.headers.Append(h.Name, h.Value); err != nil {
+			if m.headers, err = withHeader(m.headers, h.Name, h.Value); err != nil {
 				return nil, onLine(number, err)
 			}
 		}
@@ -368,7 +368,7 @@ func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error
 		return published{}, badRequest(`"value": required, unless "text" is given`)
 	}
 	for _, name := range slices.Sorted(maps.Keys(in.Headers)) {
-		if m.headers, err = m.headers.Append(name, []byte(in.Headers[name])); err != nil {
+		if m.headers, err = withHeader(m.headers, name, []byte(in.Headers[name])); err != nil {
 			return published{}, err
 		}
 	}

@@ -201,7 +201,7 @@ func (b *batch) parse(line []byte, now time.Time) (m newMessage, err error) {
 		}
 	}
 	for _, h := range content.Headers {
-		m.headers, err = m.headers.Append(h.Name, h.Value)
+		m.headers, err = withHeader(m.headers, h.Name, h.Value)
 		if err != nil {
 			return m, err
 		}

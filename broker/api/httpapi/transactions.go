@@ -127,7 +127,7 @@ func parseTopicMessage(raw json.RawMessage, now time.Time) (a topicMessage, err 
 	}
 	a.key, a.value = content.Key, content.Value
 	for _, h := range content.Headers {
-		if a.headers, err = a.headers.Append(h.Name, h.Value); err != nil {
+		if a.headers, err = withHeader(a.headers, h.Name, h.Value); err != nil {
 			return a, err
 		}
 	}

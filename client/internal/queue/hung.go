@@ -12,10 +12,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // TimeoutHeader overrides Config.Timeout for one message, in milliseconds.
-const TimeoutHeader = "x-timeout-ms"
+const TimeoutHeader = flow.HeaderTimeout
 
 // ErrHung ends a Work whose handlers ignore their cancellation.
 var ErrHung = errors.New("client: too many handlers did not return after they were cancelled (HANDLERS_HUNG)")
