@@ -46,7 +46,7 @@ func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop
 func (c *Config) AttemptLimit(own uint16) uint16 {
 	// Such a queue never skips a message of a key, and no publisher may change that.
 	allowsNoGaps := c.Ordered && c.MaxAttempts == 0
-	if own == 0 || allowsNoGaps {
+	if own == 0 || allowsNoGaps || c.LastStop {
 		return c.MaxAttempts
 	}
 	return own

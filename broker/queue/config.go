@@ -22,6 +22,7 @@ type Config struct {
 	DeadLetters      bool   // dead messages stay dying until their dead letter is durable
 	DeadExpired      bool   // expired messages are dead-lettered
 	Paused           bool   // nothing is leased
+	LastStop         bool   // it holds dead letters that have nowhere to go, so no limit on attempts applies
 
 	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 
@@ -35,21 +36,34 @@ type Config struct {
 func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 	s := spec.Settings
 	deadLetters := spec.DeadLetter != protocol.NoDeadLetter
-	maxAttempts := uint16(s.Get(protocol.SettingMaxAttempts))
-	if settingrules.IsLastStop(topic, spec) {
-		maxAttempts = 0
+	lastStop := settingrules.IsLastStop(topic, spec)
+	if lastStop {
+		s = withoutAttemptLimit(s)
 	}
 	ms := func(id protocol.SettingID) int64 { return int64(s.Get(id)) * int64(time.Millisecond) }
 	return Config{
 		Visibility: ms(protocol.SettingVisibility), BackoffMin: ms(protocol.SettingBackoffMin), BackoffMax: ms(protocol.SettingBackoffMax),
-		Jitter: uint32(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: maxAttempts,
+		Jitter: uint32(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: uint16(s.Get(protocol.SettingMaxAttempts)),
 		MaxInFlight: int(s.Get(protocol.SettingMaxInFlight)), ConsumerInFlight: int(s.Get(protocol.SettingConsumerInFlight)),
 		Ordered: s.Get(protocol.SettingOrdered) != 0, Strict: s.Get(protocol.SettingStrictLanes) != 0,
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
 		KeyInFlight: int(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
-		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0,
+		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop,
 	}
+}
+
+// withoutAttemptLimit returns the settings with unlimited attempts. If only the limit kept a failing message from being
+// retried in a busy loop, as in a share group, the default backoff takes its place.
+func withoutAttemptLimit(s protocol.SubscriptionSettings) protocol.SubscriptionSettings {
+	change := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 0}}
+	if s.Get(protocol.SettingMaxAttempts) != 0 && s.Get(protocol.SettingBackoffMin) == 0 {
+		var defaults protocol.SubscriptionSettings
+		for _, id := range []protocol.SettingID{protocol.SettingBackoffMin, protocol.SettingBackoffMax} {
+			change = append(change, protocol.Setting{ID: id, Value: defaults.Get(id)})
+		}
+	}
+	return settingrules.ApplyToQueue(s, change)
 }
 
 // keyRules is the part of a Config that concerns keys. With the zero value, a queue ignores keys.

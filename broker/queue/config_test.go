@@ -1,0 +1,27 @@
+package queue
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestAQueueOfDeadLettersRetriesWithoutALimitAndWithABackoff(t *testing.T) {
+	withoutBackoff := func(maxAttempts uint64) *protocol.SubscriptionSpec {
+		return &protocol.SubscriptionSpec{DeadLetter: protocol.NoDeadLetter, Settings: protocol.SubscriptionSettings{
+			{ID: protocol.SettingMaxAttempts, Value: maxAttempts},
+			{ID: protocol.SettingBackoffMin},
+			{ID: protocol.SettingBackoffMax},
+		}}
+	}
+	letters := ConfigOf("t.dlq", withoutBackoff(5))
+	require.Zero(t, letters.AttemptLimit(0))
+	require.Zero(t, letters.AttemptLimit(3), "a message's own limit")
+	require.Equal(t, plain().BackoffMin, letters.BackoffMin)
+	require.Equal(t, plain().BackoffMax, letters.BackoffMax)
+
+	require.Zero(t, ConfigOf("t.dlq", withoutBackoff(0)).BackoffMin, "no limit was taken away")
+	require.Zero(t, ConfigOf("t", withoutBackoff(5)).BackoffMin)
+}
