@@ -108,7 +108,7 @@ type GroupPush struct {
 	GraceMillis     uint32          // after a revoke: time to finish current work, without GroupPatient (300 ms)
 	HandoffMillis   uint32          // after a revoke: time until the partition is reassigned anyway (700 ms; 5 min with GroupPatient)
 	Lost            []GroupHeld     `wire:"max=MaxGroupPush"` // reassigned or deleted: drop at once if held under this epoch; no release is needed, and commits are refused
-	Revoke          []GroupHeld     `wire:"max=MaxGroupPush"` // stop fetching, finish or abandon within graceMillis, COMMIT, then GROUP_RELEASED
+	Revoke          []GroupHeld     `wire:"max=MaxGroupPush"` // stop fetching, finish the current record, COMMIT, then GROUP_RELEASED
 	Assign          []GroupAssigned `wire:"max=MaxGroupPush"` // GROUP_SUBSCRIBE from committed, under the epoch
 }
 

@@ -234,7 +234,7 @@ var Messages = []MessageSpec{
 		{"lost", "list", "", "reassigned or deleted: drop at once if held under this epoch; no release is needed, and commits are refused", []MessageField{
 			{"groupheld", "groupheld", "", "", nil},
 		}},
-		{"revoke", "list", "", "stop fetching, finish or abandon within graceMillis, COMMIT, then GROUP_RELEASED", []MessageField{
+		{"revoke", "list", "", "stop fetching, finish the current record, COMMIT, then GROUP_RELEASED", []MessageField{
 			{"groupheld", "groupheld", "", "", nil},
 		}},
 		{"assign", "list", "", "GROUP_SUBSCRIBE from committed, under the epoch", []MessageField{

@@ -15,5 +15,5 @@ const storeHelp = "# Restoring from a continuous backup\n" +
 	`used, or the last such point at or before --at. With -o json, "point" identifies it.` + "\n"
 
 const expiryHelp = "# Old backups\n" +
-	"A restore is refused if retention would take at least half of a topic's messages at once, or ttl any. Keep them with " +
-	"--set retention=DURATION or --set ttl=0, or give them up with --allow-expiry.\n"
+	"A restore is refused if retention would take at least half of a topic's messages at once, or ttl or a lowered retention any. " +
+	"Keep them with --set retention=DURATION or --set ttl=0, or give them up with --allow-expiry.\n"

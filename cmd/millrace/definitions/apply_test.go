@@ -237,11 +237,12 @@ func TestMistakesNameTheirLines(t *testing.T) {
 		"[topic a]\nretension = 1d\nttl = soon": `(?s):2 .*did you mean retention.*:3 .*ttl`,
 		"[topic a]\nttl = 1d\nttl = 2d":         `:3 .*set twice`,
 		"[queue a b]\nmatch =":                  `:2 `,
-		"[schema a]\ndocument = {\n\"a\" 1}\n[topic _]x": `(?s):2 .*line 2 of the document`,
-		"[schedule a b]\n\ncron = 61 * * * *":            `:3 .*61`,
-		"[user a]\npassword = hunter2":                   `:2 .*do not belong`,
-		"[user a]\nallow = read topic:a topic:b":         `:2 .*one resource`,
-		"[role chief]":                                   `:1 .*chief`,
+		"[schema a]\ndocument = {\n\"a\" 1}\n[topic _]x":            `(?s):2 .*line 2 of the document`,
+		"[schedule a b]\n\ncron = 61 * * * *":                       `:3 .*61`,
+		"[schedule a b]\ncron = @daily\nheader = x-timeout-ms: 30s": `:3 .*whole number`,
+		"[user a]\npassword = hunter2":                              `:2 .*do not belong`,
+		"[user a]\nallow = read topic:a topic:b":                    `:2 .*one resource`,
+		"[role chief]":                                              `:1 .*chief`,
 	} {
 		got := (&site{t: t}).apply(cli.ExitConfig, text)
 		require.Regexp(t, want, got.stderr)

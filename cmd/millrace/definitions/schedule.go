@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
+	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -113,7 +114,11 @@ func (d *schedule) readHeader(text string) (err error) {
 	case name == client.HeaderCronName || name == client.HeaderCronTime || name == client.HeaderCronSkipped:
 		return fmt.Errorf("header %s is set by the broker", name)
 	}
-	d.cron.Headers = append(d.cron.Headers, client.Header{Name: name, Value: []byte(strings.TrimPrefix(value, " "))})
+	header := client.Header{Name: name, Value: []byte(strings.TrimPrefix(value, " "))}
+	if err := flow.CheckHeader(header.Name, header.Value); err != nil {
+		return err
+	}
+	d.cron.Headers = append(d.cron.Headers, header)
 	return nil
 }
 

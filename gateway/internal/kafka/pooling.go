@@ -69,7 +69,7 @@ type pools struct {
 // connection has ended. A shared connection pays only from minPooled producers on, so dial is true once, for the
 // producer that reaches this number and must then connect the pool.
 func (t *pools) join(as poolKey) (p *pool, dial bool) {
-	// Each client has its own Memory, so that field must not be part of the key.
+	// Each client has its own Keys, so that field must not be part of the key.
 	as.Keys = nil
 	t.mu.Lock()
 	defer t.mu.Unlock()
