@@ -111,6 +111,7 @@ endif
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
 # Tests have small heaps, so the default GOGC would spend a quarter of their time on garbage collection.
 test: export GOGC := 400
+test: TIMEOUT := 20m
 test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
 test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)

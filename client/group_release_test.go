@@ -3,7 +3,6 @@ package client_test
 import (
 	"context"
 	"net"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -68,10 +67,7 @@ func TestPartitionIsReleasedOnlyAfterItsTransactionIsAnswered(t *testing.T) {
 				_, err := topic.c.EnsureTopic(t.Context(), "out")
 				require.NoError(t, err)
 
-				const moment = 10 * time.Millisecond // far below the time after which the coordinator takes the partition
-				resumeSoon := sync.OnceFunc(func() { time.AfterFunc(moment, func() { close(resume) }) })
-				abandoned := func(string, []uint32) { resumeSoon() }
-				first, err := topic.c.JoinGroup("g", []string{"t"}, client.WithGroupHooks(client.GroupHooks{Revoking: abandoned}))
+				first, err := topic.c.JoinGroup("g", []string{"t"})
 				require.NoError(t, err)
 				var handedOver atomic.Bool
 				assigned := func(string, []uint32) { handedOver.Store(true) }
@@ -82,16 +78,18 @@ func TestPartitionIsReleasedOnlyAfterItsTransactionIsAnswered(t *testing.T) {
 					require.NoError(t, err)
 					err = commit(t, producer, batch, func() {
 						stalled.Store(true)
+						time.AfterFunc(3*time.Second, func() { close(resume) })
 						go func() {
 							for range second.Batches(t.Context()) {
 							}
 						}()
 					})
 					require.NoError(t, err, "a release would have fenced it")
-					testenv.Sleep(moment)
-					require.True(t, handedOver.Load())
+					require.False(t, handedOver.Load())
 					break
 				}
+				testenv.Sleep(time.Second)
+				require.True(t, handedOver.Load())
 			})
 		})
 	}

@@ -58,7 +58,7 @@ func TestARepeatedFlagMustKeepItsValue(t *testing.T) {
 		got := talk(b, "", "produce", "-k", "a", "t", "-q", "--key=b", "x")
 		require.Equal(t, cli.ExitUsage, got.code)
 		require.Contains(t, got.stderr, "--key is given twice")
-		for _, line := range []string{"produce t x -k a --key a", "produce t x --header a:1 --header b:2", "produce t -k -k x", "produce t -k a key x"} {
+		for _, line := range []string{"produce t x -k a --key a", "produce t x --header a:1 --header b:2", "produce t -k=-k x", "produce t -k a key x"} {
 			must(t, b, "", strings.Fields(line)...)
 		}
 	})

@@ -96,7 +96,7 @@ func TestACLsAreCommittedInBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startSecured(t)
 		var q kmsg.CreateACLsRequest
-		for i := range access.MaxRules + 1 {
+		for i := range 10_001 { // the rules of many native requests
 			q.Creations = append(q.Creations, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, fmt.Sprint("t", i)))
 		}
 		requests := 0
