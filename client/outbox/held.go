@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"database/sql"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/client/recordjson"
@@ -59,16 +58,16 @@ type skippedRows map[rowID]keyDigest
 
 // page returns the oldest waiting rows of a topic that no refused row holds back. It reports whether it has read any
 // message, because more rows may follow even if all of those are skipped.
-func (s *skippedRows) page(ctx context.Context, q queries, db *sql.DB, topic string) (page []row, found bool, err error) {
-	listed, err := q.list(ctx, db, topic, min(len(*s), maxSkipped)+pageRows)
+func (s *skippedRows) page(ctx context.Context, tx transaction, topic string) (page []row, found bool, err error) {
+	listed, err := tx.list(ctx, topic, min(len(*s), maxSkipped)+pageRows)
 	if err != nil {
 		return nil, false, err
 	}
 	blocked, unread := s.keep(listed)
 	if len(unread) == 0 {
-		return nil, false, s.checkLimit()
+		return nil, false, nil
 	}
-	rows, err := q.rowsWithNumbers(ctx, db, topic, unread[:min(len(unread), pageRows)])
+	rows, err := tx.rowsWithNumbers(ctx, topic, unread[:min(len(unread), pageRows)])
 	if err != nil {
 		return nil, false, err
 	}

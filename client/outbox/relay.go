@@ -52,8 +52,8 @@ type RelayOptions struct {
 // without limit. So does a topic that is missing, has an id_window below a minute, or has replica_ack=leader. A relay
 // creates neither topics nor its table.
 //
-// Nothing is published while row-level security applies to the database's user. A broker that keeps its data only in
-// memory makes nothing durable: the relay logs one warning, and still deletes the rows.
+// Nothing is published while the database is read-only, or row-level security applies to its user. A broker that keeps
+// its data only in memory makes nothing durable: the relay logs one warning, and still deletes the rows.
 //
 // It holds up to about 8 MiB of rows for each topic that it is publishing to.
 type Relay struct {
@@ -72,6 +72,9 @@ type Relay struct {
 
 // NewRelay returns a relay from db to the client's broker. The caller closes both after Run has returned. The client's
 // user needs the rights write and describe on the topics.
+//
+// The relay closes a connection to PostgreSQL on which it has failed. With several hosts, open db with
+// target_session_attrs=read-write and connect_timeout=5, so that the next one reaches the primary.
 //
 // With SQLite, give the connections a busy timeout, so that the application and the relay wait for each other's writes.
 func NewRelay(db *sql.DB, c *client.Client, options RelayOptions) (*Relay, error) {
@@ -94,7 +97,11 @@ func (r *Relay) Run(ctx context.Context) {
 	defer topics.Wait()
 	var failures failureLog
 	for {
-		names, err := r.queries.waitingTopics(ctx, r.db)
+		var names []string
+		err := r.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
+			names, err = tx.waitingTopics(ctx)
+			return err
+		})
 		if ctx.Err() != nil {
 			return
 		}
@@ -110,6 +117,10 @@ func (r *Relay) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+func (r *Relay) transact(ctx context.Context, statements work) error {
+	return r.queries.onPrimary(ctx, r.db, statements)
 }
 
 func (r *Relay) setReadError(err error) {
@@ -145,7 +156,8 @@ func (r *Relay) dispatch(ctx context.Context, waiting []string, running *sync.Wa
 // Published returns the number of rows that the broker has confirmed to this relay, including repeats.
 func (r *Relay) Published() uint64 { return r.published.Load() }
 
-// Paused returns the error that keeps this relay from publishing to a topic, or nil.
+// Paused returns the error that keeps this relay from publishing to a topic, or nil. An error that keeps it from
+// seeing new rows applies to every name, including the empty one.
 func (r *Relay) Paused(topic string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

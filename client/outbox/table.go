@@ -49,9 +49,6 @@ type syntax struct {
 	seqInList   string // whether seq is in $2, which is a list of numbers between listStart and listEnd
 	listStart   string
 	listEnd     string
-	rowSecurity string // selects whether row-level security applies to the table $1; empty if the database has none
-
-	keepConnections bool // even after a failed write
 }
 
 var dialects = map[Dialect]syntax{
@@ -73,8 +70,6 @@ var dialects = map[Dialect]syntax{
 		seqInList: `seq = ANY($2::bigint[])`,
 		listStart: "{",
 		listEnd:   "}",
-
-		rowSecurity: `SELECT row_security_active($1::text)`,
 	},
 	SQLite: {
 		// AUTOINCREMENT keeps SQLite from reusing the numbers of deleted rows.
@@ -91,15 +86,14 @@ var dialects = map[Dialect]syntax{
 		seqInList: `seq IN (SELECT value FROM json_each($2))`,
 		listStart: "[",
 		listEnd:   "]",
-
-		keepConnections: true, // a database in memory ends with its connection
 	},
 }
 
-// queries builds and runs the SQL for one table. The placeholders of a statement first appear in the order of their
+// queries has the parts of the SQL for one table. The placeholders of a statement first appear in the order of their
 // numbers, because SQLite takes $1 for a name, and numbers names as it meets them.
 type queries struct {
 	syntax
+	dialect     Dialect
 	table       string // quoted
 	indexPrefix string
 }
@@ -122,5 +116,5 @@ func (t Table) queries() (queries, error) {
 		return queries{}, fmt.Errorf("outbox: invalid table name %q: a table in SQLite has no schema", name)
 	}
 	quoted := `"` + strings.ReplaceAll(name, ".", `"."`) + `"`
-	return queries{syntax: dialect, table: quoted, indexPrefix: table}, nil
+	return queries{syntax: dialect, dialect: t.Dialect, table: quoted, indexPrefix: table}, nil
 }

@@ -122,22 +122,31 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 
 // nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait.
 func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err error) {
-	r := t.relay
-	page, err = r.queries.page(ctx, r.db, t.name)
+	strict := t.relay.options.Strict
+	var stoppedBy []int64
+	err = t.relay.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
+		page, err = tx.page(ctx, t.name)
+		switch {
+		case err != nil:
+		case len(page) > 0:
+			t.skipped, found = nil, true
+		case strict:
+			stoppedBy, err = tx.stoppingRefusal(ctx, t.name)
+		default:
+			page, found, err = t.skipped.page(ctx, tx, t.name)
+		}
+		return err
+	})
 	switch {
 	case err != nil:
 		return nil, false, fmt.Errorf("reading rows: %w", err)
-	case len(page) > 0:
-		t.skipped = nil
-		return page, true, nil
-	case r.options.Strict:
-		return nil, false, r.queries.checkStrict(ctx, r.db, t.name)
+	case len(stoppedBy) > 0:
+		const text = "row %d was refused, and strict order stops the topic until that row is retried or deleted"
+		return nil, false, fmt.Errorf(text, stoppedBy[0])
+	case !found:
+		return nil, false, t.skipped.checkLimit()
 	}
-	page, found, err = t.skipped.page(ctx, r.queries, r.db, t.name)
-	if err != nil {
-		return nil, false, fmt.Errorf("reading rows: %w", err)
-	}
-	return page, found, nil
+	return page, true, nil
 }
 
 // check returns why it is not safe to publish to the topic now, or nil.
@@ -153,11 +162,8 @@ func (t *topicRelay) check(ctx context.Context) (err error) {
 	if err := checkSettings(info.Settings); err != nil {
 		return err
 	}
-	if err := t.relay.queries.checkRowSecurity(ctx, t.relay.db); err != nil {
-		return err
-	}
-	// A relay that can read rows but not delete them, as on a read replica, would publish them again in every id_window.
-	if err := t.relay.queries.delete(ctx, t.relay.db, t.name, published{}); err != nil {
+	// A relay that can read rows but not delete them would publish them again in every id_window.
+	if err := t.delete(ctx, published{}); err != nil {
 		return fmt.Errorf("checking that rows can be deleted: %w", err)
 	}
 	if t.producer == nil {
@@ -192,11 +198,15 @@ func checkSettings(settings protocol.TopicSettings) error {
 	return nil
 }
 
+func (t *topicRelay) delete(ctx context.Context, rows published) error {
+	return t.relay.transact(ctx, func(ctx context.Context, tx transaction) error { return tx.delete(ctx, t.name, rows) })
+}
+
 func (t *topicRelay) deletePublished(ctx context.Context) error {
 	if len(t.undeleted.seqs) == 0 {
 		return nil
 	}
-	if err := t.relay.queries.delete(ctx, t.relay.db, t.name, t.undeleted); err != nil {
+	if err := t.delete(ctx, t.undeleted); err != nil {
 		return fmt.Errorf("deleting published rows: %w", err)
 	}
 	t.undeleted = published{}
@@ -208,7 +218,8 @@ func (t *topicRelay) setAside(ctx context.Context, refusals []refusal) error {
 		return nil
 	}
 	slices.SortFunc(refusals, func(a, b refusal) int { return cmp.Compare(a.seq, b.seq) })
-	if err := t.relay.queries.setAside(ctx, t.relay.db, t.name, refusals); err != nil {
+	record := func(ctx context.Context, tx transaction) error { return tx.setAside(ctx, t.name, refusals) }
+	if err := t.relay.transact(ctx, record); err != nil {
 		return fmt.Errorf("setting rows aside: %w", err)
 	}
 	first := refusals[0]

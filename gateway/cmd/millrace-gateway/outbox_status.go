@@ -65,6 +65,16 @@ func (s *outboxStatus) current() *outboxSample {
 	return &outboxSample{err: errors.New("the table has not been read yet")}
 }
 
+// databaseError returns why new rows cannot be seen, or nil. The sample alone would not tell, because it can be taken
+// from a former primary.
+func (s *outboxStatus) databaseError(sample *outboxSample) error {
+	relay := s.relay.Load()
+	if sample.err != nil || relay == nil {
+		return sample.err
+	}
+	return relay.Paused("")
+}
+
 // paused returns why a topic's waiting rows are not being published, or nil.
 func (s *outboxStatus) paused(t outbox.TopicStatus) error {
 	relay := s.relay.Load()
@@ -90,8 +100,8 @@ func (s *outboxStatus) handler() http.Handler {
 func (s *outboxStatus) healthz(w http.ResponseWriter, _ *http.Request) {
 	var h health
 	sample := s.current()
-	if sample.err != nil {
-		h.addProblem("database", sample.err.Error())
+	if err := s.databaseError(sample); err != nil {
+		h.addProblem("database", err.Error())
 	}
 	if s.relay.Load() == nil {
 		h.addProblem("broker", errBrokerNotReached.Error())
@@ -132,7 +142,7 @@ func (s *outboxStatus) metrics(w http.ResponseWriter, _ *http.Request) {
 	}
 
 	begin("database_up", metrics.KindGauge, "1 if the last attempt to read the table succeeded.")
-	out.Uint(bit.Of[uint64](sample.err == nil))
+	out.Uint(bit.Of[uint64](s.databaseError(sample) == nil))
 	byTopic("waiting_rows", "Rows that are neither published nor refused.", func(t outbox.TopicStatus) float64 { return float64(t.Waiting) })
 	byTopic("oldest_row_age_seconds", "How long the oldest of those rows has waited.", func(t outbox.TopicStatus) float64 { return sample.age(t).Seconds() })
 	byTopic("refused_rows", "Rows that were set aside.", func(t outbox.TopicStatus) float64 { return float64(t.Refused) })

@@ -73,12 +73,17 @@ func postgresFixture(t *testing.T) *fixture {
 // startPostgres starts a server that listens only on a Unix socket in its own directory.
 func startPostgres(t *testing.T, settings ...string) (*postgres.Server, *sql.DB) {
 	server := postgres.Start(t, append(settings, "listen_addresses=", "port=5432")...) // the port only names the socket
-	db, err := sql.Open("pgx", connectionString(server))
+	return server, connect(t, connectionString(server))
+}
+
+// connect returns when a server accepts connections.
+func connect(t *testing.T, connection string) *sql.DB {
+	db, err := sql.Open("pgx", connection)
 	require.NoError(t, err)
 	db.SetMaxIdleConns(32)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	system.Await(t, "PostgreSQL", func() bool { return db.Ping() == nil })
-	return server, db
+	return db
 }
 
 func connectionString(server *postgres.Server) string {

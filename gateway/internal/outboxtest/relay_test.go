@@ -412,7 +412,7 @@ func TestReadOnlyConnectionsAreReplaced(t *testing.T) {
 	f := &fixture{T: t, db: readOnly, client: brokertest.Start(t, brokertest.Options{Memory: true}).Client()}
 	f.topic("sales")
 	relay, _ := f.relay(defaults)
-	require.ErrorContains(t, f.awaitPause(relay, "sales"), "read-only transaction")
+	require.ErrorContains(t, f.awaitPause(relay, "sales"), "read-only")
 
 	admin.exec(`ALTER ROLE relay RESET default_transaction_read_only`) // open connections keep the setting
 	admin.awaitRows("sales", 0, 0)

@@ -4,6 +4,7 @@
 package postgres
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"os/user"
@@ -28,24 +29,24 @@ type Server struct {
 
 // Start runs a server with settings of the form name=value until the test ends. It does not wait for it to listen.
 func Start(t *testing.T, settings ...string) *Server {
+	return launch(t, settings, "initdb", "-U", "postgres", "--auth=trust", "--encoding=UTF8")
+}
+
+// StartStandby is Start for a copy that follows s, which must listen on the default port of its Unix socket.
+func (s *Server) StartStandby(t *testing.T, settings ...string) *Server {
+	return launch(t, settings, "pg_basebackup", "-U", "postgres", "--host", s.Dir, "--write-recovery-conf", "-c", "fast")
+}
+
+// launch runs a server on the data that one of PostgreSQL's programs creates.
+func launch(t *testing.T, settings []string, creator string, creatorArgs ...string) *Server {
 	debian, err := filepath.Glob("/usr/lib/postgresql/*/bin/postgres") // not on PATH
 	require.NoError(t, err)
 	postgres, err := filepath.EvalSymlinks(system.Tool(t, append(debian, "postgres")...))
 	require.NoError(t, err)
+	dir, start := home(t)
 
-	// Not t.TempDir: another user must reach the directory, and the path of a socket is limited to about 100 bytes.
-	dir, err := os.MkdirTemp("/tmp", "postgres-")
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
-	owner := unprivilegedOwner(t, dir)
-	start := func(program string, args ...string) *system.Process {
-		cmd := exec.Command(program, args...)
-		cmd.Dir, cmd.Env, cmd.SysProcAttr = dir, []string{"LC_ALL=C"}, &syscall.SysProcAttr{Credential: owner}
-		return system.Start(t, cmd)
-	}
-
-	initdb := start(filepath.Join(filepath.Dir(postgres), "initdb"), "-D", "data", "-U", "postgres", "--auth=trust", "--encoding=UTF8", "--no-sync")
-	require.Zero(t, initdb.Wait(t), "%s", &initdb.Stderr)
+	create := start(filepath.Join(filepath.Dir(postgres), creator), append(creatorArgs, "-D", "data", "--no-sync")...)
+	require.Zero(t, create.Wait(t), "%s", &create.Stderr)
 	args := []string{"-D", "data", "-k", dir}
 	for _, setting := range settings {
 		args = append(args, "-c", setting)
@@ -58,6 +59,39 @@ func Start(t *testing.T, settings ...string) *Server {
 	}
 	s.Restart()
 	return s
+}
+
+// StartPooler runs PgBouncer in transaction mode before s, and returns the directory of its Unix socket. All its
+// clients share one session of the user postgres.
+func (s *Server) StartPooler(t *testing.T) string {
+	pgbouncer := system.Tool(t, "/usr/sbin/pgbouncer", "pgbouncer")
+	dir, start := home(t)
+	config := fmt.Sprintf(`[databases]
+postgres = host=%s user=postgres
+[pgbouncer]
+unix_socket_dir = %s
+listen_port = 5432
+auth_type = any
+pool_mode = transaction
+default_pool_size = 1
+`, s.Dir, dir)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "pgbouncer.ini"), []byte(config), 0o644))
+	start(pgbouncer, "pgbouncer.ini")
+	return dir
+}
+
+// home returns a new directory, and a function that starts programs in it as its owner.
+func home(t *testing.T) (dir string, start func(program string, args ...string) *system.Process) {
+	// Not t.TempDir: another user must reach the directory, and the path of a socket is limited to about 100 bytes.
+	dir, err := os.MkdirTemp("/tmp", "postgres-")
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
+	owner := unprivilegedOwner(t, dir)
+	return dir, func(program string, args ...string) *system.Process {
+		cmd := exec.Command(program, args...)
+		cmd.Dir, cmd.Env, cmd.SysProcAttr = dir, []string{"LC_ALL=C"}, &syscall.SysProcAttr{Credential: owner}
+		return system.Start(t, cmd)
+	}
 }
 
 // Crash ends the server and all its sessions at once, without a checkpoint. The next start recovers from the log.

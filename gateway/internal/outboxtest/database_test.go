@@ -1,0 +1,105 @@
+//go:build unix
+
+package outboxtest
+
+import (
+	"database/sql"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client/outbox"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+// salesFixture has an outbox in db, and a broker with the topic sales.
+func salesFixture(t *testing.T, db *sql.DB) *fixture {
+	b := brokertest.Start(t, brokertest.Options{Memory: true})
+	f := &fixture{T: t, db: db, client: b.Client(), broker: b}
+	f.createTable()
+	f.topic("sales")
+	return f
+}
+
+// startRelay runs the command with the connection string in a file, and returns the URL of its health.
+func (f *fixture) startRelay(file string) (healthz string) {
+	addr := freeport.Reserve(f.T)
+	startOutbox(f.T, "relay", "--database-url-file", file, "--addr", f.broker.Addr(), "--http", addr)
+	return "http://" + addr + "/healthz"
+}
+
+// relayRow commits a row, and waits until a relay has deleted it.
+func (f *fixture) relayRow(value string) {
+	f.Helper()
+	f.add(message("sales", "k", value))
+	f.awaitRows("sales", 0, 0)
+}
+
+func TestRelayFollowsASwitchover(t *testing.T) {
+	t.Parallel()
+	primary, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	standby := primary.StartStandby(t, "fsync=off", "listen_addresses=")
+	standbyDB := connect(t, connectionString(standby))
+	hosts := fmt.Sprintf("host=%s,%s user=postgres target_session_attrs=read-write", standby.Dir, primary.Dir)
+	healthz := f.startRelay(writeFile(t, hosts))
+	f.relayRow("1")
+	awaitPage(t, healthz, 200)
+
+	// The old primary keeps its sessions, and its table is empty.
+	f.exec(`ALTER SYSTEM SET default_transaction_read_only = on`)
+	f.exec(`SELECT pg_reload_conf()`)
+	awaitPage(t, healthz, 503, `"database"`)
+
+	f.db = standbyDB
+	f.exec(`SELECT pg_promote()`)
+	f.relayRow("2")
+	awaitPage(t, healthz, 200)
+	f.requireSequences("sales", 2)
+}
+
+func TestRelayOnAStandbyIsNotHealthy(t *testing.T) {
+	t.Parallel()
+	primary, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	standby := primary.StartStandby(t, "fsync=off", "listen_addresses=")
+	connect(t, connectionString(standby))
+	file := writeFile(t, connectionString(standby))
+	awaitPage(t, f.startRelay(file), 503, "read-only")
+	output(t, startOutbox(t, "refused", "--database-url-file", file))
+}
+
+func TestRelayBehindAPoolerAbortsNoSerializableTransaction(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off", "default_transaction_isolation=serializable")
+	f := salesFixture(t, db)
+	f.exec(`CREATE TABLE prices AS SELECT 1 AS cents`)
+	pooled := "user=postgres dbname=postgres host=" + server.StartPooler(t)
+	f.startRelay(writeFile(t, pooled))
+
+	// The sale must come before the change of the price, and so before a later read of the outbox that misses its row.
+	sale, err := db.Begin()
+	require.NoError(t, err)
+	_, err = sale.Exec(`SELECT cents FROM prices`)
+	require.NoError(t, err)
+	f.exec(`UPDATE prices SET cents = 2`)
+	f.relayRow("1")
+	require.NoError(t, outbox.Add(t.Context(), sale.ExecContext, message("sales", "k", "2")))
+	require.NoError(t, sale.Commit())
+	system.Await(t, "the sale", func() bool { return len(f.values("sales")) == 2 })
+
+	f.db = connect(t, pooled+" default_query_exec_mode=exec") // it gets the session that the relay uses
+	require.Zero(t, f.count(`SELECT count(*) FROM pg_settings WHERE source = 'session' AND name <> 'application_name'`))
+}
+
+func TestRefusedRowsAreListedBeyondOnePage(t *testing.T) {
+	withEachDatabase(t, func(f *fixture) {
+		f.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2500)
+			INSERT INTO millrace_outbox (topic, message, refusal) SELECT 'topic-' || (i % 2), '', 'empty' FROM n`)
+		require.Len(f, f.refused(outbox.Filter{}), 2500)
+		require.Len(f, f.refused(outbox.Filter{Topic: "topic-1"}), 1250)
+	})
+}
