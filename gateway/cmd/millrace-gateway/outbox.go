@@ -7,11 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
-	"strings"
-
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/millrace-mq/millrace/client/outbox"
 	"github.com/millrace-mq/millrace/client/recordjson"
@@ -145,41 +140,4 @@ func (d *outboxDatabase) use(work func(context.Context, *cli.Call, *sql.DB) erro
 		}
 		return errors.Join(work(ctx, c, db), db.Close())
 	}
-}
-
-// open does not connect yet.
-func (d *outboxDatabase) open(c *cli.Call) (*sql.DB, error) {
-	url := c.Getenv(databaseURLVariable, "")
-	if d.urlFile != "" {
-		contents, err := os.ReadFile(d.urlFile)
-		if err != nil {
-			return nil, fmt.Errorf("--database-url-file: %w", err)
-		}
-		url = string(contents)
-	}
-	if url = strings.TrimSpace(url); url == "" {
-		return nil, errors.New("no database: put its connection string in the file of --database-url-file, or in " + databaseURLVariable)
-	}
-	config, err := pgx.ParseConfig(url)
-	if err != nil {
-		return nil, connectionStringError(err)
-	}
-	// A prepared statement would keep a plan that was made for an empty table, and some poolers do not support them.
-	config.DefaultQueryExecMode = pgx.QueryExecModeExec
-	if config.RuntimeParams["application_name"] == "" {
-		config.RuntimeParams["application_name"] = "millrace-outbox"
-	}
-	const connections = 4 // none is held while publishing, so few serve any number of topics
-	db := stdlib.OpenDB(*config)
-	db.SetMaxOpenConns(connections)
-	db.SetMaxIdleConns(connections)
-	return db, nil
-}
-
-// connectionStringError leaves out the driver's text, which cannot hide the password of a malformed string.
-func connectionStringError(err error) error {
-	if file, ok := errors.AsType[*os.PathError](err); ok {
-		return fmt.Errorf("the database's connection string: %w", file)
-	}
-	return errors.New("the database's connection string is invalid; write postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE, with special characters percent-encoded")
 }

@@ -5,6 +5,9 @@ package outboxtest
 import (
 	"database/sql"
 	"fmt"
+	"net"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,7 +47,7 @@ func TestRelayFollowsASwitchover(t *testing.T) {
 	f := salesFixture(t, db)
 	standby := primary.StartStandby(t, "fsync=off", "listen_addresses=")
 	standbyDB := connect(t, connectionString(standby))
-	hosts := fmt.Sprintf("host=%s,%s user=postgres target_session_attrs=read-write", standby.Dir, primary.Dir)
+	hosts := fmt.Sprintf("host=%s,%s user=postgres", standby.Dir, primary.Dir)
 	healthz := f.startRelay(writeFile(t, hosts))
 	f.relayRow("1")
 	awaitPage(t, healthz, 200)
@@ -102,4 +105,36 @@ func TestRefusedRowsAreListedBeyondOnePage(t *testing.T) {
 		require.Len(f, f.refused(outbox.Filter{}), 2500)
 		require.Len(f, f.refused(outbox.Filter{Topic: "topic-1"}), 1250)
 	})
+}
+
+func TestRelayPassesASilentHost(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer silent.Close()
+	const libpq = "keepalives=1 keepalives_idle=30 load_balance_hosts=random gssencmode=disable"
+	port := silent.Addr().(*net.TCPAddr).Port
+	f.startRelay(writeFile(t, fmt.Sprintf("host=127.0.0.1,%s port=%d,5432 user=postgres %s", server.Dir, port, libpq)))
+	f.relayRow("1")
+}
+
+func TestRelayReadsAChangedPassword(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	rules := "local all relay scram-sha-256\nlocal all postgres trust\n"
+	require.NoError(t, os.WriteFile(filepath.Join(server.Dir, "data", "pg_hba.conf"), []byte(rules), 0o600))
+	f.exec(`CREATE USER relay PASSWORD 'first'; GRANT ALL ON millrace_outbox TO relay; SELECT pg_reload_conf()`)
+	login := connectionString(server) + " user=relay password="
+	file := writeFile(t, login+"first")
+	healthz := f.startRelay(file)
+	f.relayRow("1")
+
+	f.exec(`ALTER USER relay PASSWORD 'second'`)
+	f.exec(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'relay'`)
+	awaitPage(t, healthz, 503, "password authentication failed")
+	require.NoError(t, os.WriteFile(file, []byte(login+"second"), 0o600))
+	f.relayRow("2")
 }
