@@ -103,6 +103,20 @@ func (tx transaction) readRows(ctx context.Context, condition string, args ...an
 	})
 }
 
+// makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With
+// synchronous_commit=off they are visible earlier. PostgreSQL flushes its log in order, but only for a transaction that
+// has written to it, which locking a row does. It reports false if another relay has deleted that row meanwhile.
+func (tx transaction) makeDurable(ctx context.Context, topic string, seq int64) (bool, error) {
+	if tx.dialect != PostgreSQL {
+		return true, nil
+	}
+	query := fmt.Sprintf(`
+		SELECT CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'local', true) END
+		FROM %s WHERE topic = $1 AND seq = $2 FOR UPDATE`, tx.table)
+	locked, err := collect(ctx, tx, query, []any{topic, seq}, func(*sql.Rows, *struct{}) error { return nil })
+	return len(locked) > 0, err
+}
+
 // stoppingRefusal returns the number of a topic's oldest refused row, if it has one and also has waiting rows.
 func (tx transaction) stoppingRefusal(ctx context.Context, topic string) ([]int64, error) {
 	query := fmt.Sprintf(`

@@ -120,7 +120,8 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 	return true, err
 }
 
-// nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait.
+// nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait,
+// or that must be read again.
 func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err error) {
 	strict := t.relay.options.Strict
 	var stoppedBy []int64
@@ -134,6 +135,13 @@ func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err 
 			stoppedBy, err = tx.stoppingRefusal(ctx, t.name)
 		default:
 			page, found, err = t.skipped.page(ctx, tx, t.name)
+		}
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		durable, err := tx.makeDurable(ctx, t.name, page[len(page)-1].seq)
+		if !durable {
+			page = nil
 		}
 		return err
 	})

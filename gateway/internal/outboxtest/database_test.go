@@ -138,3 +138,19 @@ func TestRelayReadsAChangedPassword(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte(login+"second"), 0o600))
 	f.relayRow("2")
 }
+
+func TestAnnouncedCommitSurvivesACrash(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off", "synchronous_commit=off", "wal_writer_delay=10s")
+	f := salesFixture(t, db)
+	f.exec(`CREATE TABLE orders (id int)`)
+	f.exec(`CHECKPOINT`)
+	f.relay(defaults)
+	f.exec(`INSERT INTO orders VALUES (1); INSERT INTO millrace_outbox (topic, message) VALUES ('sales', '{"value":1}')`)
+	system.Await(t, "the message", func() bool { return len(f.values("sales")) == 1 })
+
+	server.Crash(t)
+	server.Restart()
+	f.db = connect(t, connectionString(server))
+	require.Equal(t, 1, f.count(`SELECT count(*) FROM orders`))
+}
