@@ -4,10 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client/recordjson"
 )
@@ -98,9 +101,35 @@ func (tx transaction) readRows(ctx context.Context, condition string, args ...an
 		) AS summed
 		WHERE bytes_before < %d ORDER BY seq`,
 		recordjson.MaxLine, tx.created, tx.size, tx.table, condition, pageRows, pageBytes)
-	return collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
+	page, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.seq, &r.created, &r.size, &r.line)
 	})
+	if err != nil {
+		return nil, err
+	}
+	return page, tx.convertToUTF8(ctx, args[0], page)
+}
+
+// convertToUTF8 reads those rows again that have arrived in the database's own encoding. Converting all rows would
+// garble those of drivers such as pgx, which store UTF-8 unconverted in a database of any encoding.
+func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) error {
+	invalid := map[int64]*row{}
+	for i := range page {
+		if tx.canConvert && !utf8.Valid(page[i].line) {
+			invalid[page[i].seq] = &page[i]
+		}
+	}
+	if len(invalid) == 0 {
+		return nil
+	}
+	query := fmt.Sprintf(`SELECT seq, convert_to(message, 'UTF8') FROM %s WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`,
+		tx.table, tx.seqInList)
+	args := []any{topic, tx.listOf(slices.Collect(maps.Keys(invalid))), page[0].seq, page[len(page)-1].seq}
+	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error { return rows.Scan(&r.seq, &r.line) })
+	for _, r := range converted {
+		invalid[r.seq].line = r.line
+	}
+	return err
 }
 
 // makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With
@@ -197,10 +226,17 @@ func (tx transaction) setAside(ctx context.Context, topic string, refusals []ref
 	return nil
 }
 
-// refusalText returns text that the database can store, although the error may quote any bytes of the message.
+// refusalText returns ASCII, which a database of any encoding can store. The error may quote any bytes of the message.
 func refusalText(err error) string {
-	text := fmt.Sprintf("%.*s", maxRefusalChars, err)
-	return strings.ToValidUTF8(strings.ReplaceAll(text, "\x00", "\uFFFD"), "\uFFFD")
+	var text []byte
+	for _, r := range fmt.Sprintf("%.*s", maxRefusalChars, err) {
+		if r == 0 || r >= utf8.RuneSelf {
+			text = fmt.Appendf(text, `\u%04x`, r)
+		} else {
+			text = append(text, byte(r))
+		}
+	}
+	return string(text[:min(len(text), maxRefusalChars)])
 }
 
 // collect runs a query and returns all of its rows.

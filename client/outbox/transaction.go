@@ -27,7 +27,8 @@ type transaction struct {
 	queries
 	conn *sql.Conn
 
-	readOnly bool
+	readOnly   bool
+	canConvert bool // the database knows the encoding of its text
 }
 
 // work is the content of a transaction.
@@ -82,9 +83,11 @@ func (tx *transaction) begin(ctx context.Context) error {
 	if _, err := tx.conn.ExecContext(ctx, beginInPostgreSQL); err != nil {
 		return err
 	}
-	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean`
+	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean,
+		getdatabaseencoding() <> 'SQL_ASCII'`
 	var rowSecurity bool
-	if err := tx.conn.QueryRowContext(ctx, query, tx.table).Scan(&rowSecurity, &tx.readOnly); err != nil {
+	err := tx.conn.QueryRowContext(ctx, query, tx.table).Scan(&rowSecurity, &tx.readOnly, &tx.canConvert)
+	if err != nil {
 		return explainMissingTable(err)
 	}
 	if rowSecurity {

@@ -154,3 +154,23 @@ func TestAnnouncedCommitSurvivesACrash(t *testing.T) {
 	f.db = connect(t, connectionString(server))
 	require.Equal(t, 1, f.count(`SELECT count(*) FROM orders`))
 }
+
+func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	for _, encoding := range []string{"LATIN1", "WIN1252", "SQL_ASCII"} {
+		_, err := db.Exec(fmt.Sprintf(`CREATE DATABASE "%[1]s" ENCODING '%[1]s' TEMPLATE template0`, encoding))
+		require.NoError(t, err)
+		connection := connectionString(server) + " dbname=" + encoding
+		f := salesFixture(t, connect(t, connection))
+		f.add(message("sales", "k", "é")) // as pgx does by default, without a conversion
+		f.db = connect(t, connection+" client_encoding=UTF8")
+		f.add(message("sales", "k", "ü"))
+		f.addLine("sales", `{"value":1,"\u20ac\u3042":1}`) // its refusal quotes characters that the database lacks
+
+		f.db = connect(t, connection)
+		f.relay(defaults)
+		f.awaitRows("sales", 0, 1)
+		require.Equal(t, []string{"é", "ü"}, f.values("sales"), encoding)
+	}
+}
