@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/client/recordjson"
 )
@@ -56,12 +57,18 @@ func (b blockedKeys) holds(key keyDigest, seq int64) bool {
 // skippedRows has the keys of a topic's refused and held rows, so that each of their messages is read only once.
 type skippedRows map[rowID]keyDigest
 
-// page returns the oldest waiting rows of a topic that no refused row holds back. It reports whether it has read any
-// message, because more rows may follow even if all of those are skipped.
-func (s *skippedRows) page(ctx context.Context, tx transaction, topic string) (page []row, found bool, err error) {
-	listed, err := tx.list(ctx, topic, min(len(*s), maxSkipped)+pageRows)
+// page returns the oldest waiting rows of a topic that no refused row holds back. found says that more rows may
+// follow, even if it returns none.
+func (s *skippedRows) page(ctx context.Context, tx transaction, topic string, f *floor) (page []row, found bool, err error) {
+	listed, err := tx.list(ctx, topic, f.seq, min(len(*s), maxSkipped)+pageRows)
 	if err != nil {
 		return nil, false, err
+	}
+	if !f.holdsFor(listed) {
+		return nil, true, nil
+	}
+	if i := slices.IndexFunc(listed, func(l listedRow) bool { return !l.refused }); i >= 0 {
+		f.raise(listed[i].seq, listed)
 	}
 	blocked, unread := s.keep(listed)
 	if len(unread) == 0 {

@@ -96,10 +96,11 @@ func (r *Relay) Run(ctx context.Context) {
 	var topics sync.WaitGroup
 	defer topics.Wait()
 	var failures failureLog
+	var p poller
 	for {
-		var names []string
+		var waiting []waitingTopic
 		err := r.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
-			names, err = tx.waitingTopics(ctx)
+			waiting, err = p.poll(ctx, tx, r)
 			return err
 		})
 		if ctx.Err() != nil {
@@ -111,7 +112,7 @@ func (r *Relay) Run(ctx context.Context) {
 			wait = failures.failed(r.options.Logger, "cannot read the outbox", err)
 		} else {
 			failures.recovered(r.options.Logger, "the outbox can be read again")
-			r.dispatch(ctx, names, &topics)
+			r.dispatch(ctx, waiting, &topics)
 		}
 		if concurrent.Sleep(ctx, wait) != nil {
 			return
@@ -130,11 +131,12 @@ func (r *Relay) setReadError(err error) {
 }
 
 // dispatch wakes or starts the goroutines of the topics that have waiting rows, and stops those that are idle.
-func (r *Relay) dispatch(ctx context.Context, waiting []string, running *sync.WaitGroup) {
+func (r *Relay) dispatch(ctx context.Context, waiting []waitingTopic, running *sync.WaitGroup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for _, name := range waiting {
+	for _, w := range waiting {
+		name := w.name
 		t := r.topics[name]
 		if t == nil {
 			topicCtx, stop := context.WithCancel(ctx)
@@ -143,6 +145,7 @@ func (r *Relay) dispatch(ctx context.Context, waiting []string, running *sync.Wa
 			running.Go(func() { t.run(topicCtx) })
 		}
 		t.lastWaiting = now
+		t.oldestPolled = min(t.oldestPolled, w.oldest)
 		concurrent.Wake(t.wake)
 	}
 	for name, t := range r.topics {

@@ -35,26 +35,14 @@ type row struct {
 
 func unixTime(seconds float64) time.Time { return time.UnixMicro(int64(math.Round(seconds * 1e6))) }
 
-// waitingTopics returns the topics that have waiting rows. It visits one index entry for each, where DISTINCT would
-// read all rows.
-func (tx transaction) waitingTopics(ctx context.Context) ([]string, error) {
-	query := fmt.Sprintf(`
-		WITH RECURSIVE waiting_topics (name) AS (
-			SELECT (SELECT topic FROM %[1]s WHERE refusal IS NULL ORDER BY topic LIMIT 1)
-			UNION ALL
-			SELECT (SELECT topic FROM %[1]s WHERE refusal IS NULL AND topic > name ORDER BY topic LIMIT 1)
-			FROM waiting_topics WHERE name IS NOT NULL
-		)
-		SELECT name FROM waiting_topics WHERE name IS NOT NULL`, tx.table)
-	return collect(ctx, tx, query, nil, func(rows *sql.Rows, topic *string) error { return rows.Scan(topic) })
-}
+// fromFloor is the condition for the rows from the number $2 on. The subquery hides that number from PostgreSQL's
+// planner, whose statistics know of no row so new.
+const fromFloor = `seq >= (SELECT CAST($2 AS bigint))`
 
 // page returns the oldest waiting rows of a topic, or none while the topic has a refused row.
-//
-// It always reads from the start. A cursor would skip a row whose transaction commits after that of a later row.
-func (tx transaction) page(ctx context.Context, topic string) ([]row, error) {
+func (tx transaction) page(ctx context.Context, topic string, floor int64) ([]row, error) {
 	noneRefused := "NOT EXISTS (SELECT 1 FROM " + tx.table + " WHERE topic = $1 AND refusal IS NOT NULL)"
-	return tx.readRows(ctx, "refusal IS NULL AND "+noneRefused, topic)
+	return tx.readRows(ctx, "refusal IS NULL AND "+fromFloor+" AND "+noneRefused, topic, floor)
 }
 
 // rowsWithNumbers returns a page of the rows with the given numbers, which ascend, whether they are waiting or refused.
@@ -63,15 +51,15 @@ func (tx transaction) rowsWithNumbers(ctx context.Context, topic string, seqs []
 }
 
 // list returns the oldest rows of a topic, waiting and refused ones, as of one moment. Each half reads its own index.
-func (tx transaction) list(ctx context.Context, topic string, limit int) ([]listedRow, error) {
+func (tx transaction) list(ctx context.Context, topic string, floor int64, limit int) ([]listedRow, error) {
 	half := func(refusal string) string {
 		return fmt.Sprintf(`SELECT * FROM (
 			SELECT seq, %s AS created, refusal IS NOT NULL AS refused FROM %s
 			WHERE topic = $1 AND refusal %s ORDER BY seq LIMIT (SELECT %d)
 		) AS half`, tx.created, tx.table, refusal, limit)
 	}
-	query := fmt.Sprintf("%s UNION ALL %s ORDER BY seq LIMIT %d", half("IS NULL"), half("IS NOT NULL"), limit)
-	return collect(ctx, tx, query, []any{topic}, func(rows *sql.Rows, l *listedRow) error {
+	query := fmt.Sprintf("%s UNION ALL %s ORDER BY seq LIMIT %d", half("IS NULL AND "+fromFloor), half("IS NOT NULL"), limit)
+	return collect(ctx, tx, query, []any{topic, floor}, func(rows *sql.Rows, l *listedRow) error {
 		return rows.Scan(&l.seq, &l.created, &l.refused)
 	})
 }
@@ -147,12 +135,14 @@ func (tx transaction) makeDurable(ctx context.Context, topic string, seq int64) 
 }
 
 // stoppingRefusal returns the number of a topic's oldest refused row, if it has one and also has waiting rows.
-func (tx transaction) stoppingRefusal(ctx context.Context, topic string) ([]int64, error) {
+func (tx transaction) stoppingRefusal(ctx context.Context, topic string, floor int64) ([]int64, error) {
 	query := fmt.Sprintf(`
 		SELECT seq FROM %[1]s
-		WHERE topic = $1 AND refusal IS NOT NULL AND EXISTS (SELECT 1 FROM %[1]s WHERE topic = $1 AND refusal IS NULL)
-		ORDER BY seq LIMIT 1`, tx.table)
-	return collect(ctx, tx, query, []any{topic}, func(rows *sql.Rows, seq *int64) error { return rows.Scan(seq) })
+		WHERE topic = $1 AND refusal IS NOT NULL
+			AND (SELECT seq FROM %[1]s WHERE topic = $1 AND refusal IS NULL AND %[2]s ORDER BY seq LIMIT 1) IS NOT NULL
+		ORDER BY seq LIMIT 1`, tx.table, fromFloor)
+	args := []any{topic, floor}
+	return collect(ctx, tx, query, args, func(rows *sql.Rows, seq *int64) error { return rows.Scan(seq) })
 }
 
 // published identifies rows of one topic that the broker has stored.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
@@ -34,13 +35,16 @@ type topicRelay struct {
 	stop  context.CancelFunc
 
 	// guarded by relay.mu
-	lastWaiting time.Time
-	paused      error
+	lastWaiting  time.Time
+	paused       error
+	oldestPolled int64 // the lowest number that a poll has seen since the last round
+	sharedFloor  int64 // floor.seq, for polls
 
 	// owned by run
 	producer     *client.Producer // nil until the topic has passed a check
 	checked      time.Time        // when it last did
 	usedProducer bool             // it has had a page, and so may have cached the topic's settings
+	floor        floor
 	skipped      skippedRows
 	undeleted    published // kept through an outage of the database, which may outlast the topic's id_window
 }
@@ -123,25 +127,20 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 // nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait,
 // or that must be read again.
 func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err error) {
-	strict := t.relay.options.Strict
+	t.lowerFloor()
+	defer t.shareFloor()
 	var stoppedBy []int64
 	err = t.relay.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
-		page, err = tx.page(ctx, t.name)
+		page, found, err = t.read(ctx, tx)
 		switch {
 		case err != nil:
 		case len(page) > 0:
-			t.skipped, found = nil, true
-		case strict:
-			stoppedBy, err = tx.stoppingRefusal(ctx, t.name)
-		default:
-			page, found, err = t.skipped.page(ctx, tx, t.name)
-		}
-		if err != nil || len(page) == 0 {
-			return err
-		}
-		durable, err := tx.makeDurable(ctx, t.name, page[len(page)-1].seq)
-		if !durable {
-			page = nil
+			var durable bool
+			if durable, err = tx.makeDurable(ctx, t.name, page[len(page)-1].seq); !durable {
+				page = nil
+			}
+		case !found && t.relay.options.Strict:
+			stoppedBy, err = tx.stoppingRefusal(ctx, t.name, t.floor.seq)
 		}
 		return err
 	})
@@ -154,7 +153,44 @@ func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err 
 	case !found:
 		return nil, false, t.skipped.checkLimit()
 	}
+	t.floor.noteRead(page)
 	return page, true, nil
+}
+
+// read has the results of nextPage, for rows that may not be durable yet.
+func (t *topicRelay) read(ctx context.Context, tx transaction) (page []row, found bool, err error) {
+	if err := t.floor.settle(ctx, tx); err != nil {
+		return nil, false, err
+	}
+	if t.floor.refused == 0 { // otherwise only a listing shows whether one of those was retried
+		page, err = tx.page(ctx, t.name, t.floor.seq)
+	}
+	switch {
+	case err != nil:
+		return nil, false, err
+	case len(page) > 0:
+		t.skipped = nil
+		t.floor.raise(page[0].seq, nil)
+		return page, true, nil
+	case t.relay.options.Strict:
+		return nil, false, nil
+	}
+	return t.skipped.page(ctx, tx, t.name, &t.floor)
+}
+
+// lowerFloor includes the rows that polls have seen. One can be below the floor if a user has chosen its number, or has
+// changed its topic.
+func (t *topicRelay) lowerFloor() {
+	t.relay.mu.Lock()
+	defer t.relay.mu.Unlock()
+	t.floor.seq = min(t.floor.seq, t.oldestPolled)
+	t.oldestPolled = math.MaxInt64
+}
+
+func (t *topicRelay) shareFloor() {
+	t.relay.mu.Lock()
+	defer t.relay.mu.Unlock()
+	t.sharedFloor = t.floor.seq
 }
 
 // check returns why it is not safe to publish to the topic now, or nil.

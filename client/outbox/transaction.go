@@ -27,8 +27,11 @@ type transaction struct {
 	queries
 	conn *sql.Conn
 
-	readOnly   bool
-	canConvert bool // the database knows the encoding of its text
+	// Only PostgreSQL has these.
+	incarnation string // changes with the server and with TRUNCATE, after which numbers can be used again
+	roundTrip   time.Duration
+	readOnly    bool
+	canConvert  bool // the database knows the encoding of its text
 }
 
 // work is the content of a transaction.
@@ -80,14 +83,17 @@ func (q queries) transact(ctx context.Context, db *sql.DB, statements work) erro
 // begin fails if row-level security applies to the user. PostgreSQL would hide rows, or leave them undeleted, without
 // an error.
 func (tx *transaction) begin(ctx context.Context) error {
+	started := time.Now()
 	if _, err := tx.conn.ExecContext(ctx, beginInPostgreSQL); err != nil {
 		return err
 	}
+	tx.roundTrip = time.Since(started)
 	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean,
-		getdatabaseencoding() <> 'SQL_ASCII'`
+		getdatabaseencoding() <> 'SQL_ASCII',
+		concat(date_part('epoch', pg_postmaster_start_time()), ' ', pg_relation_filenode($1::text::regclass))`
 	var rowSecurity bool
-	err := tx.conn.QueryRowContext(ctx, query, tx.table).Scan(&rowSecurity, &tx.readOnly, &tx.canConvert)
-	if err != nil {
+	answer := tx.conn.QueryRowContext(ctx, query, tx.table)
+	if err := answer.Scan(&rowSecurity, &tx.readOnly, &tx.canConvert, &tx.incarnation); err != nil {
 		return explainMissingTable(err)
 	}
 	if rowSecurity {

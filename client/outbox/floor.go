@@ -1,0 +1,99 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"math"
+	"slices"
+)
+
+// floor is where the reads of a topic begin. While any snapshot is open, PostgreSQL keeps the index entries of deleted
+// rows, and reading from the start would pass them all for each page.
+//
+// It must not pass a row that has yet to commit. A transaction locks the table before it draws a row's number. So once
+// all that held the lock at some time have ended, no row can appear below those that were read before that time.
+type floor struct {
+	seq     int64 // no waiting row has a lower number, or will get one
+	refused int   // the refused rows below it, each of which may wait again
+
+	incarnation string // of the table to which the numbers belong
+	settled     int64  // the rows up to this number have committed, or never will
+	highest     int64  // of the rows that were read
+	unsettled   int    // how many were read since awaited was set
+
+	awaited int64    // becomes settled when none of writers is left
+	writers []string // transactions
+}
+
+const (
+	lowestSeq = math.MinInt64
+
+	// preparedWriter stands for all prepared transactions, because preparing one changes its name in pg_locks.
+	preparedWriter = "prepared"
+)
+
+// settle finds out which rows can no longer appear. It must run before the read that raises the floor.
+func (f *floor) settle(ctx context.Context, tx transaction) error {
+	if f.incarnation != tx.incarnation {
+		*f = floor{seq: lowestSeq, incarnation: tx.incarnation}
+	}
+	due := len(f.writers) > 0 || f.unsettled >= pageRows // listing the locks is too costly for every round
+	if tx.dialect != PostgreSQL || !due {
+		return nil
+	}
+	writers, err := tx.writers(ctx)
+	if err != nil {
+		return err
+	}
+	if len(f.writers) == 0 {
+		f.awaited, f.writers, f.unsettled = f.highest, writers, 0
+	} else if !slices.Contains(writers, preparedWriter) {
+		f.writers = slices.DeleteFunc(f.writers, func(w string) bool { return !slices.Contains(writers, w) })
+	}
+	if len(f.writers) == 0 {
+		f.settled = f.awaited
+	}
+	return nil
+}
+
+// raise moves the floor toward the oldest waiting row. listed has the refused rows before that one.
+func (f *floor) raise(oldest int64, listed []listedRow) {
+	f.seq = min(oldest, f.settled+1)
+	f.refused = f.refusedBelow(listed)
+}
+
+// holdsFor reports whether the refused rows below the floor are still refused. Otherwise it returns to the start.
+func (f *floor) holdsFor(listed []listedRow) bool {
+	if f.refusedBelow(listed) == f.refused {
+		return true
+	}
+	f.seq, f.refused = lowestSeq, 0
+	return false
+}
+
+func (f *floor) refusedBelow(listed []listedRow) (n int) {
+	for _, l := range listed {
+		if l.refused && l.seq < f.seq {
+			n++
+		}
+	}
+	return n
+}
+
+// noteRead takes a page that is durable, so that a crash cannot give its numbers out again.
+func (f *floor) noteRead(page []row) {
+	if len(page) > 0 {
+		f.highest = max(f.highest, page[len(page)-1].seq)
+		f.unsettled += len(page)
+	}
+}
+
+// writers returns the transactions that may have uncommitted rows in the table.
+func (tx transaction) writers(ctx context.Context) ([]string, error) {
+	const query = `
+		SELECT CASE WHEN pid IS NULL THEN $2 ELSE virtualtransaction END FROM pg_locks
+		WHERE relation = $1::text::regclass AND mode = 'RowExclusiveLock'
+			AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+	args := []any{tx.table, preparedWriter}
+	return collect(ctx, tx, query, args, func(rows *sql.Rows, name *string) error { return rows.Scan(name) })
+}

@@ -1,0 +1,135 @@
+//go:build unix
+
+package outboxtest
+
+import (
+	"database/sql"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/outbox"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+// onePoll leaves it to a topic's own reads to find its rows.
+var onePoll = outbox.RelayOptions{PollInterval: time.Hour}
+
+// addFiller commits rows without a key.
+func (f *fixture) addFiller(rows int) {
+	f.exec(`INSERT INTO millrace_outbox (topic, message)
+		SELECT 'sales', '{"value":"filler"}' FROM generate_series(1, $1::int)`, rows)
+}
+
+func (f *fixture) valuesWithoutFiller() []string {
+	return slices.DeleteFunc(f.values("sales"), func(v string) bool { return v == "filler" })
+}
+
+// countSends returns a hook for one topic that runs actions before the messages with their numbers.
+func countSends(actions map[int]func() error) func(client.Message) error {
+	sends := 0
+	return func(client.Message) error {
+		sends++
+		if action := actions[sends]; action != nil {
+			return action()
+		}
+		return nil
+	}
+}
+
+func TestOpenSnapshotMakesNoPageReadAllDeletedRows(t *testing.T) {
+	t.Parallel()
+	for name, refused := range map[string]int64{"plain": 0, "behind a refused row": 1} {
+		t.Run(name, func(t *testing.T) {
+			server, db := startPostgres(t, "fsync=off", "autovacuum=off")
+			f := salesFixture(t, db)
+			for range refused {
+				f.addLine("sales", "malformed")
+			}
+			const rows = 40_000
+			f.addFiller(rows)
+			dump, err := db.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
+			require.NoError(t, err)
+			_, err = dump.Exec(`SELECT 1`)
+			require.NoError(t, err)
+
+			f.db = connect(t, connectionString(server))
+			relay, stop := f.relay(onePoll)
+			system.Await(t, "all rows to be published", func() bool { return relay.Published() == rows })
+			stop()
+			require.NoError(t, f.db.Close()) // its sessions report their statistics
+			f.db = db
+			system.Await(t, "the statistics", func() bool { return f.count(`SELECT n_tup_del FROM pg_stat_user_tables`) == rows })
+			visits := f.count(`SELECT sum(idx_tup_read) + (SELECT seq_tup_read FROM pg_stat_user_tables) FROM pg_stat_user_indexes`)
+			t.Logf("%d visits for each row", visits/rows)
+			require.Less(t, visits/rows, 10)
+		})
+	}
+}
+
+func TestLateCommitKeepsItsPlaceBehindManyPages(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string][2]string{
+		"open":     {"SELECT 1", "COMMIT"},
+		"prepared": {"PREPARE TRANSACTION 'late'", "COMMIT PREPARED 'late'"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, db := startPostgres(t, "fsync=off", "max_prepared_transactions=1")
+			f := salesFixture(t, db)
+			late, err := db.Conn(t.Context())
+			require.NoError(t, err)
+			defer late.Close()
+			run := func(statement string) error {
+				_, err := late.ExecContext(t.Context(), statement)
+				return err
+			}
+			require.NoError(t, run("BEGIN"))
+			require.NoError(t, outbox.Add(t.Context(), late.ExecContext, message("sales", "k", "1")))
+			f.addFiller(6000)
+
+			f.relayWith(f.intercepted(countSends(map[int]func() error{
+				2500: func() error { return run(end[0]) },
+				5500: func() error {
+					if err := run(end[1]); err != nil {
+						return err
+					}
+					return outbox.Add(t.Context(), db.ExecContext, message("sales", "k", "2"))
+				},
+			})), onePoll)
+			system.Await(t, "both rows", func() bool { return len(f.values("sales")) == 6002 })
+			require.Equal(t, []string{"1", "2"}, f.valuesWithoutFiller())
+		})
+	}
+}
+
+func TestRetriedRowKeepsItsPlaceBehindManyPages(t *testing.T) {
+	t.Parallel()
+	_, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.addLine("sales", `{"key":"k","vaule":1}`)
+	f.addFiller(5000)
+	f.relayWith(f.intercepted(countSends(map[int]func() error{4500: func() error {
+		_, err := db.Exec(`UPDATE millrace_outbox SET message = '{"key":"k","value":1}', refusal = NULL WHERE seq = 1;
+			INSERT INTO millrace_outbox (topic, message) VALUES ('sales', '{"key":"k","value":2}')`)
+		return err
+	}})), onePoll)
+	f.awaitRows("sales", 0, 0)
+	require.Equal(t, []string{"1", "2"}, f.valuesWithoutFiller())
+}
+
+func TestNumbersThatAreUsedAgainAreFound(t *testing.T) {
+	t.Parallel()
+	_, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.relay(defaults)
+	for _, restart := range []string{`TRUNCATE millrace_outbox RESTART IDENTITY`, `SELECT setval('millrace_outbox_seq_seq', 1)`} {
+		f.addFiller(4000)
+		f.awaitRows("sales", 0, 0)
+		f.exec(restart)
+		f.relayRow(restart)
+	}
+	require.Len(t, f.valuesWithoutFiller(), 2)
+}
