@@ -59,7 +59,9 @@ type skippedRows map[rowID]keyDigest
 
 // page returns the oldest waiting rows of a topic that no refused row holds back. found says that more rows may
 // follow, even if it returns none.
-func (s *skippedRows) page(ctx context.Context, tx transaction, topic string, f *floor) (page []row, found bool, err error) {
+func (s *skippedRows) page(
+	ctx context.Context, tx transaction, room *room, topic string, f *floor,
+) (page []row, found bool, err error) {
 	listed, err := tx.list(ctx, topic, f.seq, min(len(*s), maxSkipped)+pageRows)
 	if err != nil {
 		return nil, false, err
@@ -74,7 +76,7 @@ func (s *skippedRows) page(ctx context.Context, tx transaction, topic string, f 
 	if len(unread) == 0 {
 		return nil, false, nil
 	}
-	rows, err := tx.rowsWithNumbers(ctx, topic, unread[:min(len(unread), pageRows)])
+	rows, err := tx.rowsWithNumbers(ctx, room, topic, unread[:min(len(unread), pageRows)])
 	if err != nil {
 		return nil, false, err
 	}
@@ -95,7 +97,7 @@ func (s *skippedRows) page(ctx context.Context, tx transaction, topic string, f 
 			page = append(page, r)
 		}
 	}
-	return page, len(rows) > 0, nil
+	return page, len(rows) > 0 || room.needed > 0, nil
 }
 
 // keep forgets the rows that are gone or may continue. It returns the keys that the others block, and the numbers of the
@@ -125,4 +127,15 @@ func (s skippedRows) checkLimit() error {
 		return nil
 	}
 	return fmt.Errorf("more than %d rows were refused or wait behind a refused row with their key: retry or delete the refused ones", maxSkipped)
+}
+
+// account keeps the rows if they fit into the limit for all topics. Otherwise it forgets them, and fails.
+func (s *skippedRows) account(h *holding) error {
+	if h.resize(int64(len(*s))) {
+		return nil
+	}
+	*s = nil
+	h.resize(0)
+	return fmt.Errorf("more than %d rows of all topics were refused or wait behind a refused row with their key: "+
+		"retry or delete the refused ones", skippedRowsLimit)
 }

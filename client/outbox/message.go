@@ -54,7 +54,16 @@ func encode(m client.Message, now time.Time) (line string, err error) {
 	if partition, chosen := m.Partition.Number(); chosen {
 		text = fmt.Appendf(text, `,"partition":%d`, partition)
 	}
-	return string(append(text, '}')), nil
+	text = append(text, '}')
+	if len(text) > maxRowBytes {
+		return "", errRowTooLarge(int64(len(text)))
+	}
+	return string(text), nil
+}
+
+func errRowTooLarge(size int64) error {
+	detail := fmt.Sprintf("the row has %d bytes, which is too large for a relay: the limit is %d", size, maxRowBytes)
+	return &protocol.Error{Code: protocol.TooLarge, Detail: detail}
 }
 
 // shortestTTL is what is left to a message that has expired in the table. It is still published, and its queues
@@ -63,8 +72,8 @@ const shortestTTL = time.Millisecond
 
 // decode returns the message of a row, to be published now.
 func decode(topic string, r *row, now time.Time) (m client.Message, err error) {
-	if r.size > recordjson.MaxLine {
-		return m, fmt.Errorf("the message has %d bytes, which is too large for any topic", r.size)
+	if r.size > maxRowBytes {
+		return m, errRowTooLarge(r.size)
 	}
 	line := bytes.TrimSpace(r.line)
 	if len(line) == 0 {

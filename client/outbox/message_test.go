@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -110,8 +109,8 @@ func TestHighestLimitIsNotPresentedAsThatOfTheTopic(t *testing.T) {
 	_, err := decodeAfter(0, `{"value":"`+strings.Repeat("x", protocol.MaxMessageBytes)+`"}`)
 	require.ErrorIs(t, err, protocol.TooLarge)
 	require.ErrorContains(t, err, "too large for any topic")
-	_, err = decode("sales", &row{size: recordjson.MaxLine + 1}, inserted)
-	require.ErrorContains(t, err, "too large for any topic")
+	_, err = decode("sales", &row{size: maxRowBytes + 1}, inserted)
+	require.ErrorContains(t, err, "too large")
 }
 
 func TestTableNames(t *testing.T) {

@@ -18,6 +18,9 @@ import (
 const DefaultPollInterval = 100 * time.Millisecond
 
 const (
+	// topicConnections is how many connections all topics use at once, because the pool may be the application's.
+	topicConnections = 4
+
 	// idleTopic is how long a topic keeps its goroutine and its producer after its last row.
 	idleTopic = time.Minute
 
@@ -55,12 +58,14 @@ type RelayOptions struct {
 // Nothing is published while the database is read-only, or row-level security applies to its user. A broker that keeps
 // its data only in memory makes nothing durable: the relay logs one warning, and still deletes the rows.
 //
-// It holds up to about 8 MiB of rows for each topic that it is publishing to.
+// It uses up to five connections. All topics together hold up to 40 MiB of rows, and one row of up to 72 MiB.
 type Relay struct {
-	db      *sql.DB
-	client  *client.Client
-	queries queries
-	options RelayOptions
+	db          *sql.DB
+	client      *client.Client
+	queries     queries
+	options     RelayOptions
+	memory      *memory
+	connections *budget
 
 	published         atomic.Uint64
 	durabilityWarning sync.Once
@@ -87,7 +92,10 @@ func NewRelay(db *sql.DB, c *client.Client, options RelayOptions) (*Relay, error
 	}
 	options.PollInterval = cmp.Or(options.PollInterval, DefaultPollInterval)
 	options.Logger = cmp.Or(options.Logger, slog.Default())
-	return &Relay{db: db, client: c, queries: q, options: options, topics: map[string]*topicRelay{}}, nil
+	return &Relay{
+		db: db, client: c, queries: q, options: options,
+		memory: newMemory(), connections: newBudget(topicConnections), topics: map[string]*topicRelay{},
+	}, nil
 }
 
 // Run relays rows until ctx ends, and then takes up to 5 s to finish those in flight. It outlasts failures of the
@@ -99,7 +107,7 @@ func (r *Relay) Run(ctx context.Context) {
 	var p poller
 	for {
 		var waiting []waitingTopic
-		err := r.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
+		err := r.queries.onPrimary(ctx, r.db, func(ctx context.Context, tx transaction) (err error) {
 			waiting, err = p.poll(ctx, tx, r)
 			return err
 		})
@@ -120,7 +128,13 @@ func (r *Relay) Run(ctx context.Context) {
 	}
 }
 
+// transact runs a topic's statements.
 func (r *Relay) transact(ctx context.Context, statements work) error {
+	connection := holding{budget: r.connections}
+	if err := connection.await(ctx, 1); err != nil {
+		return err
+	}
+	defer connection.resize(0)
 	return r.queries.onPrimary(ctx, r.db, statements)
 }
 
@@ -140,7 +154,7 @@ func (r *Relay) dispatch(ctx context.Context, waiting []waitingTopic, running *s
 		t := r.topics[name]
 		if t == nil {
 			topicCtx, stop := context.WithCancel(ctx)
-			t = &topicRelay{relay: r, name: name, log: r.options.Logger.With("topic", name), wake: make(chan struct{}, 1), stop: stop}
+			t = newTopicRelay(r, name, stop)
 			r.topics[name] = t
 			running.Go(func() { t.run(topicCtx) })
 		}

@@ -11,17 +11,12 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/millrace-mq/millrace/client/recordjson"
 )
 
 // This file has the relay's SQL.
 
 const (
-	// A page has at most pageRows rows, and ends with the row that reaches pageBytes.
-	pageRows  = 1000
-	pageBytes = 8 << 20
-
+	pageRows        = 1000 // at most
 	maxRefusalChars = 1000
 )
 
@@ -30,7 +25,7 @@ type row struct {
 	seq     int64
 	created float64 // seconds since 1970
 	size    int64   // of the column message
-	line    []byte  // that column; nil if it is larger than any valid one
+	line    []byte  // that column; nil if it is larger than maxRowBytes
 }
 
 func unixTime(seconds float64) time.Time { return time.UnixMicro(int64(math.Round(seconds * 1e6))) }
@@ -40,14 +35,14 @@ func unixTime(seconds float64) time.Time { return time.UnixMicro(int64(math.Roun
 const fromFloor = `seq >= (SELECT CAST($2 AS bigint))`
 
 // page returns the oldest waiting rows of a topic, or none while the topic has a refused row.
-func (tx transaction) page(ctx context.Context, topic string, floor int64) ([]row, error) {
+func (tx transaction) page(ctx context.Context, room *room, topic string, floor int64) ([]row, error) {
 	noneRefused := "NOT EXISTS (SELECT 1 FROM " + tx.table + " WHERE topic = $1 AND refusal IS NOT NULL)"
-	return tx.readRows(ctx, "refusal IS NULL AND "+fromFloor+" AND "+noneRefused, topic, floor)
+	return tx.readRows(ctx, room, "refusal IS NULL AND "+fromFloor+" AND "+noneRefused, topic, floor)
 }
 
 // rowsWithNumbers returns a page of the rows with the given numbers, which ascend, whether they are waiting or refused.
-func (tx transaction) rowsWithNumbers(ctx context.Context, topic string, seqs []int64) ([]row, error) {
-	return tx.readRows(ctx, tx.seqInList+" AND seq BETWEEN $3 AND $4", topic, tx.listOf(seqs), seqs[0], seqs[len(seqs)-1])
+func (tx transaction) rowsWithNumbers(ctx context.Context, room *room, topic string, seqs []int64) ([]row, error) {
+	return tx.readRows(ctx, room, tx.seqInList+" AND seq BETWEEN $3 AND $4", topic, tx.listOf(seqs), seqs[0], seqs[len(seqs)-1])
 }
 
 // list returns the oldest rows of a topic, waiting and refused ones, as of one moment. Each half reads its own index.
@@ -74,26 +69,34 @@ func (tx transaction) listOf(seqs []int64) string {
 }
 
 // readRows returns a page of the oldest rows that meet a condition. The first of its arguments is the topic.
-func (tx transaction) readRows(ctx context.Context, condition string, args ...any) ([]row, error) {
+// If not even the oldest fits into the room, it returns none and sets room.needed.
+func (tx transaction) readRows(ctx context.Context, room *room, condition string, args ...any) ([]row, error) {
 	// The limit is a subquery to hide it from PostgreSQL's planner, which then prefers the index's order. Statistics
 	// from before a burst would otherwise make it sort all of the topic's rows for each page.
 	query := fmt.Sprintf(`
-		SELECT seq, created, size, CASE WHEN size <= %d THEN message END
+		WITH oldest AS (
+			SELECT seq, %[1]s AS created, %[2]s AS size, message FROM %[3]s
+			WHERE topic = $1 AND %[4]s
+			ORDER BY seq LIMIT (SELECT CAST($%[5]d AS bigint))
+		)
+		SELECT seq, created, size, CASE WHEN size <= %[7]d AND total <= $%[6]d THEN message END
 		FROM (
-			SELECT *, sum(size) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) - size AS bytes_before
-			FROM (
-				SELECT seq, %s AS created, %s AS size, message FROM %s
-				WHERE topic = $1 AND %s
-				ORDER BY seq LIMIT (SELECT %d)
-			) AS oldest
+			SELECT *, row_number() OVER so_far AS place,
+				sum(%[8]d + CASE WHEN size <= %[7]d THEN size ELSE 0 END) OVER so_far AS total
+			FROM oldest WINDOW so_far AS (ORDER BY seq ROWS UNBOUNDED PRECEDING)
 		) AS summed
-		WHERE bytes_before < %d ORDER BY seq`,
-		recordjson.MaxLine, tx.created, tx.size, tx.table, condition, pageRows, pageBytes)
+		WHERE place = 1 OR total <= $%[6]d ORDER BY seq`,
+		tx.created, tx.size, tx.table, condition, len(args)+1, len(args)+2, maxRowBytes, rowOverhead)
+	args = append(args, min(pageRows, room.bytes/rowOverhead), room.bytes)
 	page, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.seq, &r.created, &r.size, &r.line)
 	})
 	if err != nil {
 		return nil, err
+	}
+	if len(page) > 0 && page[0].cost() > room.bytes {
+		room.needed = page[0].cost()
+		return nil, nil
 	}
 	return page, tx.convertToUTF8(ctx, args[0], page)
 }

@@ -41,18 +41,32 @@ type topicRelay struct {
 	sharedFloor  int64 // floor.seq, for polls
 
 	// owned by run
-	producer     *client.Producer // nil until the topic has passed a check
-	checked      time.Time        // when it last did
-	usedProducer bool             // it has had a page, and so may have cached the topic's settings
-	floor        floor
-	skipped      skippedRows
-	undeleted    published // kept through an outage of the database, which may outlast the topic's id_window
+	producer       *client.Producer // nil until there is a page
+	checked        time.Time        // when the topic last passed a check
+	usedProducer   bool             // it has had a page, and so may have cached the topic's settings
+	floor          floor
+	skipped        skippedRows
+	pageBytes      int64 // the most that the next page may have
+	needed         int64 // bytes for a row that did not fit into the last page
+	producerMemory producerMemory
+	skippedMemory  holding
+	undeleted      published // kept through an outage of the database, which may outlast the topic's id_window
+}
+
+func newTopicRelay(r *Relay, name string, stop context.CancelFunc) *topicRelay {
+	return &topicRelay{
+		relay: r, name: name, log: r.options.Logger.With("topic", name), wake: make(chan struct{}, 1), stop: stop,
+		floor: floor{seq: lowestSeq}, pageBytes: maxPageBytes,
+		producerMemory: producerMemory{holding: holding{budget: r.memory.producers}},
+		skippedMemory:  holding{budget: r.memory.skippedRows},
+	}
 }
 
 // run relays rounds until ctx ends.
 func (t *topicRelay) run(ctx context.Context) {
 	// A round in progress gets some time to finish, so that a clean stop leaves no published row in the table.
 	work, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer t.skippedMemory.resize(0)
 	defer t.closeProducer(work)
 	defer abort()
 	context.AfterFunc(ctx, func() {
@@ -62,16 +76,18 @@ func (t *topicRelay) run(ctx context.Context) {
 
 	var failures failureLog
 	for ctx.Err() == nil {
-		found, err := t.round(work)
+		found, err := t.round(work, ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		t.setPaused(err)
 		if err != nil {
 			t.checked = time.Time{}
+			t.pageBytes = minPageBytes                                                                       // the next page may be stuck for long too
 			_ = concurrent.Sleep(ctx, failures.failed(t.log, "the topic is paused, and its rows wait", err)) // the loop checks ctx
 			continue
 		}
+		t.pageBytes = maxPageBytes
 		failures.recovered(t.log, "the topic is no longer paused")
 		if !found {
 			select {
@@ -92,11 +108,12 @@ func (t *topicRelay) closeProducer(ctx context.Context) {
 	if t.producer != nil {
 		_ = t.producer.Close(ctx) // the rows of unconfirmed messages are still in the table
 	}
-	t.producer, t.usedProducer, t.checked = nil, false, time.Time{}
+	t.producer, t.usedProducer = nil, false
+	t.producerMemory.resize(0)
 }
 
-// round publishes one page, and reports whether there was one.
-func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
+// round publishes one page, and reports whether there was one. It starts none after stopping has ended.
+func (t *topicRelay) round(ctx, stopping context.Context) (found bool, err error) {
 	if err := t.deletePublished(ctx); err != nil {
 		return false, err
 	}
@@ -104,12 +121,26 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 		return false, err
 	}
 	r := t.relay
-	p := publication{topic: t.name, producer: t.producer, usedProducer: t.usedProducer, strict: r.options.Strict, readAt: time.Now()}
-	page, found, err := t.nextPage(ctx)
-	if err != nil || len(page) == 0 {
+	room, err := r.memory.reserve(stopping, t.pageBytes, t.needed)
+	if err != nil {
+		return false, err
+	}
+	defer room.release()
+	readAt := time.Now()
+	page, found, err := t.nextPage(ctx, room)
+	t.needed = room.needed
+	if err = cmp.Or(t.skipped.account(&t.skippedMemory), err); err != nil || len(page) == 0 {
 		return found, err
 	}
+	cost := costOf(page)
+	room.held.resize(min(room.held.amount, cost))
 
+	if err := t.openProducer(); err != nil {
+		return false, err
+	}
+	p := publication{
+		topic: t.name, producer: t.producer, usedProducer: t.usedProducer, strict: r.options.Strict, readAt: readAt,
+	}
 	p.publish(ctx, page)
 	t.usedProducer = true
 	if p.volatile {
@@ -118,20 +149,29 @@ func (t *topicRelay) round(ctx context.Context) (found bool, err error) {
 	r.published.Add(uint64(len(p.published.seqs)))
 	t.undeleted = p.published
 	err = errors.Join(t.explainMissingTopic(p.err), t.deletePublished(ctx), t.setAside(ctx, p.refusals))
-	if p.needsNewProducer {
+	if p.needsNewProducer || !t.producerMemory.keep(cost) {
 		t.closeProducer(ctx)
 	}
 	return true, err
 }
 
+func (t *topicRelay) openProducer() (err error) {
+	if t.producer == nil {
+		// A topic that was created on demand would have one partition. On a standalone broker, quorum means durable.
+		t.producer, err = t.relay.client.NewProducer(
+			client.NoTopicCreation(), client.Durable(protocol.LevelQuorum), client.DeliveryTimeout(deliveryTimeout))
+	}
+	return err
+}
+
 // nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait,
 // or that must be read again.
-func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err error) {
+func (t *topicRelay) nextPage(ctx context.Context, room *room) (page []row, found bool, err error) {
 	t.lowerFloor()
 	defer t.shareFloor()
 	var stoppedBy []int64
 	err = t.relay.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
-		page, found, err = t.read(ctx, tx)
+		page, found, err = t.read(ctx, tx, room)
 		switch {
 		case err != nil:
 		case len(page) > 0:
@@ -158,16 +198,18 @@ func (t *topicRelay) nextPage(ctx context.Context) (page []row, found bool, err 
 }
 
 // read has the results of nextPage, for rows that may not be durable yet.
-func (t *topicRelay) read(ctx context.Context, tx transaction) (page []row, found bool, err error) {
+func (t *topicRelay) read(ctx context.Context, tx transaction, room *room) (page []row, found bool, err error) {
 	if err := t.floor.settle(ctx, tx); err != nil {
 		return nil, false, err
 	}
 	if t.floor.refused == 0 { // otherwise only a listing shows whether one of those was retried
-		page, err = tx.page(ctx, t.name, t.floor.seq)
+		page, err = tx.page(ctx, room, t.name, t.floor.seq)
 	}
 	switch {
 	case err != nil:
 		return nil, false, err
+	case room.needed > 0:
+		return nil, true, nil
 	case len(page) > 0:
 		t.skipped = nil
 		t.floor.raise(page[0].seq, nil)
@@ -175,7 +217,7 @@ func (t *topicRelay) read(ctx context.Context, tx transaction) (page []row, foun
 	case t.relay.options.Strict:
 		return nil, false, nil
 	}
-	return t.skipped.page(ctx, tx, t.name, &t.floor)
+	return t.skipped.page(ctx, tx, room, t.name, &t.floor)
 }
 
 // lowerFloor includes the rows that polls have seen. One can be below the floor if a user has chosen its number, or has
@@ -194,7 +236,7 @@ func (t *topicRelay) shareFloor() {
 }
 
 // check returns why it is not safe to publish to the topic now, or nil.
-func (t *topicRelay) check(ctx context.Context) (err error) {
+func (t *topicRelay) check(ctx context.Context) error {
 	invalidName := protocol.ValidClientTopic(t.name) != nil // decode refuses all its rows
 	if invalidName || time.Since(t.checked) < checkInterval {
 		return nil
@@ -209,13 +251,6 @@ func (t *topicRelay) check(ctx context.Context) (err error) {
 	// A relay that can read rows but not delete them would publish them again in every id_window.
 	if err := t.delete(ctx, published{}); err != nil {
 		return fmt.Errorf("checking that rows can be deleted: %w", err)
-	}
-	if t.producer == nil {
-		// A topic that was created on demand would have one partition. On a standalone broker, quorum means durable.
-		t.producer, err = t.relay.client.NewProducer(client.NoTopicCreation(), client.Durable(protocol.LevelQuorum), client.DeliveryTimeout(deliveryTimeout))
-		if err != nil {
-			return err
-		}
 	}
 	t.checked = time.Now()
 	return nil

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	databaseConnections = 4 // none is held while publishing, so few serve any number of topics
+	databaseConnections = 6 // five for the relay, and one for its status
 
 	// The wait for each address. The relay gives all of them 30 s together, so a longer one would never reach the last.
 	defaultConnectTimeout = 5 * time.Second

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"runtime/debug"
 	"sync"
 	"time"
 
@@ -42,6 +43,9 @@ var outboxRelay = cli.Command{
 	},
 }
 
+// relayMemory keeps garbage from doubling what the relay's own limits allow.
+const relayMemory = 256 << 20
+
 // relayCommand has the flags of outbox relay.
 type relayCommand struct {
 	database *outboxDatabase
@@ -60,6 +64,9 @@ func (r *relayCommand) run(ctx context.Context, c *cli.Call, db *sql.DB) (err er
 		return err
 	}
 	log := r.newLog()
+	if c.Getenv("GOMEMLIMIT", "") == "" {
+		debug.SetMemoryLimit(relayMemory)
+	}
 	stopWatchdog := serve.StartWatchdog(c.Getenv, func(err error) { log.Warn("cannot notify the service manager", "error", err) })
 	defer stopWatchdog()
 

@@ -618,8 +618,8 @@ func TestPageIsLimitedInBytes(t *testing.T) {
 			rowsAtSend <- rows
 			return err
 		}), defaults)
-		for sent := range 20 { // the tenth row reaches 8 MiB, and a page is deleted at once
-			require.EqualValues(f, 20-sent/10*10, <-rowsAtSend)
+		for sent := range 20 { // four rows fit into 4 MiB, and a page is deleted at once
+			require.EqualValues(f, 20-sent/4*4, <-rowsAtSend)
 		}
 		f.awaitRows("sales", 0, 0)
 	})
