@@ -89,8 +89,8 @@ type lineSpec struct {
 	// one and many follow the count in a diagnosis. They are empty for a line that is usual: one on the direct path
 	// from a publish to an ack.
 	one, many string
-	// requested marks a line that is not unusual, because publishers ask for it. Only the diagnosis of a queue without
-	// other work mentions it.
+	// requested marks a line that is unusual only if it needs attention, because publishers ask for it. Otherwise only
+	// the diagnosis of a queue without other work mentions it.
 	requested bool
 
 	attention threshold
@@ -112,7 +112,7 @@ var lineSpecs = [Lines]lineSpec{
 	Filtered: {group: notEntered, name: "filtered", label: "filtered"},
 	Delayed:  {group: notEntered, name: "delayed", label: "delayed", one: "publish was delayed", many: "publishes were delayed", requested: true},
 	Duplicate: {group: notEntered, name: "duplicate", label: "duplicate", one: "publish was a duplicate", many: "publishes were duplicates",
-		attention: threshold{enoughJobs, duplicateShare}},
+		requested: true, attention: threshold{enoughJobs, duplicateShare}},
 	Refused: {group: notEntered, name: "refused", label: "refused", one: "publish was refused", many: "publishes were refused"},
 	Skipped: {group: notEntered, name: "skipped", label: "skipped by a schedule", one: "scheduled job was skipped", many: "scheduled jobs were skipped"},
 
@@ -220,7 +220,9 @@ func (c *Counts) share(line Line) float64 {
 func (c *Counts) isNotable(line Line) bool { return c[line] > 0 && lineSpecs[line].one != "" }
 
 // isUnusual reports whether the interfaces mark a line.
-func (c *Counts) isUnusual(line Line) bool { return c.isNotable(line) && !lineSpecs[line].requested }
+func (c *Counts) isUnusual(line Line) bool {
+	return c.isNotable(line) && (!lineSpecs[line].requested || c.needsAttention(line))
+}
 
 // needsAttention reports whether a line has reached the count and the share from which it makes its queue Unusual. A
 // line without a threshold never does.

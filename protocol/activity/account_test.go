@@ -53,6 +53,12 @@ func TestALineIsNamedWhenItsFindingHasNoRoomInTheSentence(t *testing.T) {
 	require.Regexp(t, `expire before.*jobs die.*purged or dead-lettered 120 jobs in the last minute; in the last minute, 60 jobs were replaced\.$`, got.Diagnosis)
 }
 
+// Two relays of an outbox can each publish every row.
+func TestDuplicatesBesideOtherWorkAreNotMentioned(t *testing.T) {
+	require.NotContains(t, explainCounts(t, Reading{}, Counts{Stored: 50, Duplicate: 50}).Diagnosis, "duplicate")
+	require.Contains(t, explainCounts(t, Reading{}, Counts{Duplicate: 2}).Diagnosis, "2 publishes were duplicates")
+}
+
 func TestDelaysAreMentionedOnlyWithoutOtherWork(t *testing.T) {
 	require.Contains(t, explainCounts(t, Reading{}, Counts{DelayedBatches: 8}).Diagnosis, "8 delayed publishes are not due yet")
 	require.NotContains(t, explainCounts(t, Reading{}, Counts{DelayedBatches: 8, Stored: 1}).Diagnosis, "delayed")

@@ -42,7 +42,7 @@ func TestLastMinuteAndUnreadTopics(t *testing.T) {
 	b.click(".tabs a", "Activity")
 	b.see("[data-name=entered] li.accent", "stored40")
 	b.see("[data-name=backlog] li.warn", "snoozedunusual3")
-	b.see("[data-name=not_entered] li.warn", "duplicateunusual1")
+	b.see("[data-name=not_entered] li.accent", "duplicate1")
 	b.see("[data-name=upcoming] li.accent", "delayed publishes1")
 	b.see("[data-name=deliveries] li.warn", "acked, result droppedunusual12")
 	b.seeNo("[data-name=left]", "dead")
