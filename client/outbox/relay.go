@@ -82,6 +82,7 @@ type Relay struct {
 // target_session_attrs=read-write and connect_timeout=5, so that the next one reaches the primary.
 //
 // With SQLite, give the connections a busy timeout, so that the application and the relay wait for each other's writes.
+// Start the application's transactions with BEGIN IMMEDIATE, as _txlock=immediate does: one that has read cannot wait.
 func NewRelay(db *sql.DB, c *client.Client, options RelayOptions) (*Relay, error) {
 	q, err := options.Table.queries()
 	if err != nil {

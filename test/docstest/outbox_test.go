@@ -43,7 +43,8 @@ func main() {
 }
 `
 
-// TestManualOutbox publishes from each language of the page. Its consumer must book each sale once, even in a replay.
+// TestManualOutbox publishes from each language of the page. Its consumer must book each sale once, even in a replay
+// after a restart of the database.
 func TestManualOutbox(t *testing.T) {
 	t.Parallel()
 	page := documents(t)["docs/applications/outbox.md"]
@@ -89,6 +90,9 @@ func TestManualOutbox(t *testing.T) {
 		})
 	}
 	awaitAcks(3)
+	database.Crash(t)
+	database.Restart()
+	database.AwaitReady(t)
 	shell("millrace queues rewind sales accounting --to start --yes")
 	awaitAcks(6)
 	require.Equal(t, "250\n500\n750", query("SELECT cents FROM ledger ORDER BY cents"))
