@@ -11,8 +11,8 @@ import (
 
 // These limits count a row once, although the driver, the relay and the producer each have a copy for some time.
 const (
-	// The pages of all topics fit into pagesBytes. Their shares add up to a third of that, so that a few topics that get
-	// stuck with the large shares of a quieter time still leave room for the others.
+	// The pages of all topics fit into pagesBytes. Their shares add up to a third of that, so that a few topics that
+	// get stuck with the large shares of a quieter time still leave room for the others.
 	pagesBytes   = 24 << 20
 	minPageBytes = 64 << 10
 	maxPageBytes = 4 << 20

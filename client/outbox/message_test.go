@@ -94,8 +94,10 @@ func TestInvalidRowsHaveAReason(t *testing.T) {
 
 func TestInsertRefusesWhatNoTopicAccepts(t *testing.T) {
 	for want, messages := range map[protocol.Code][]client.Message{
-		protocol.BadName:    {{}, {Topic: "a b"}},
-		protocol.TooLarge:   {{Topic: "t", ID: strings.Repeat("x", 256)}, {Topic: "t", Value: make([]byte, protocol.MaxMessageBytes+1)}},
+		protocol.BadName: {{}, {Topic: "a b"}},
+		protocol.TooLarge: {{Topic: "t", ID: strings.Repeat("x", 256)},
+			{Topic: "t", Value: make([]byte, protocol.MaxMessageBytes+1)},
+			{Topic: "t", Value: []byte(strings.Repeat("\x01", maxRowBytes/6) + strings.Repeat("x", 1<<20))}},
 		protocol.BadRequest: {{Topic: "t", ID: "\xff"}, {Topic: "t", Delay: -1}, {Topic: "t", Delay: 1, DeliverAt: inserted}, {Topic: "t", Lane: 99}},
 	} {
 		for _, m := range messages {

@@ -42,7 +42,8 @@ func (tx transaction) page(ctx context.Context, room *room, topic string, floor 
 
 // rowsWithNumbers returns a page of the rows with the given numbers, which ascend, whether they are waiting or refused.
 func (tx transaction) rowsWithNumbers(ctx context.Context, room *room, topic string, seqs []int64) ([]row, error) {
-	return tx.readRows(ctx, room, tx.seqInList+" AND seq BETWEEN $3 AND $4", topic, tx.listOf(seqs), seqs[0], seqs[len(seqs)-1])
+	condition := tx.seqInList + " AND seq BETWEEN $3 AND $4"
+	return tx.readRows(ctx, room, condition, topic, tx.listOf(seqs), seqs[0], seqs[len(seqs)-1])
 }
 
 // list returns the oldest rows of a topic, waiting and refused ones, as of one moment. Each half reads its own index.
@@ -53,7 +54,8 @@ func (tx transaction) list(ctx context.Context, topic string, floor int64, limit
 			WHERE topic = $1 AND refusal %s ORDER BY seq LIMIT (SELECT %d)
 		) AS half`, tx.created, tx.table, refusal, limit)
 	}
-	query := fmt.Sprintf("%s UNION ALL %s ORDER BY seq LIMIT %d", half("IS NULL AND "+fromFloor), half("IS NOT NULL"), limit)
+	waiting, refused := half("IS NULL AND "+fromFloor), half("IS NOT NULL")
+	query := fmt.Sprintf("%s UNION ALL %s ORDER BY seq LIMIT %d", waiting, refused, limit)
 	return collect(ctx, tx, query, []any{topic, floor}, func(rows *sql.Rows, l *listedRow) error {
 		return rows.Scan(&l.seq, &l.created, &l.refused)
 	})
@@ -113,10 +115,13 @@ func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) 
 	if len(invalid) == 0 {
 		return nil
 	}
-	query := fmt.Sprintf(`SELECT seq, convert_to(message, 'UTF8') FROM %s WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`,
-		tx.table, tx.seqInList)
+	query := fmt.Sprintf(`
+		SELECT seq, convert_to(message, 'UTF8') FROM %s
+		WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`, tx.table, tx.seqInList)
 	args := []any{topic, tx.listOf(slices.Collect(maps.Keys(invalid))), page[0].seq, page[len(page)-1].seq}
-	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error { return rows.Scan(&r.seq, &r.line) })
+	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
+		return rows.Scan(&r.seq, &r.line)
+	})
 	for _, r := range converted {
 		invalid[r.seq].line = r.line
 	}
@@ -131,7 +136,8 @@ func (tx transaction) makeDurable(ctx context.Context, topic string, seq int64) 
 		return true, nil
 	}
 	query := fmt.Sprintf(`
-		SELECT CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'local', true) END
+		SELECT CASE current_setting('synchronous_commit')
+			WHEN 'off' THEN set_config('synchronous_commit', 'local', true) END
 		FROM %s WHERE topic = $1 AND seq = $2 FOR UPDATE`, tx.table)
 	locked, err := collect(ctx, tx, query, []any{topic, seq}, func(*sql.Rows, *struct{}) error { return nil })
 	return len(locked) > 0, err
@@ -183,13 +189,16 @@ func (tx transaction) delete(ctx context.Context, topic string, p published) err
 // checkEffect fails if a statement has skipped rows, which the relay would otherwise handle again without end. It is
 // normal that fewer rows than expected are affected, because another relay may have deleted some. So it looks for rows
 // that still meet the condition unchanged.
-func (tx transaction) checkEffect(ctx context.Context, result sql.Result, expected int, unchanged string, args ...any) error {
+func (tx transaction) checkEffect(
+	ctx context.Context, result sql.Result, expected int, unchanged string, args ...any,
+) error {
 	affected, err := result.RowsAffected()
 	if err != nil || affected == int64(expected) {
 		return err
 	}
 	var skipped int64
-	if err := tx.conn.QueryRowContext(ctx, "SELECT count(*) FROM "+tx.table+" WHERE "+unchanged, args...).Scan(&skipped); err != nil {
+	query := "SELECT count(*) FROM " + tx.table + " WHERE " + unchanged
+	if err := tx.conn.QueryRowContext(ctx, query, args...).Scan(&skipped); err != nil {
 		return err
 	}
 	if skipped > 0 {
@@ -212,7 +221,8 @@ func (tx transaction) setAside(ctx context.Context, topic string, refusals []ref
 		if err != nil {
 			return err
 		}
-		if err := tx.checkEffect(ctx, result, 1, "topic = $1 AND seq = $2 AND refusal IS NULL", topic, r.seq); err != nil {
+		const unchanged = "topic = $1 AND seq = $2 AND refusal IS NULL"
+		if err := tx.checkEffect(ctx, result, 1, unchanged, topic, r.seq); err != nil {
 			return err
 		}
 	}
@@ -233,7 +243,9 @@ func refusalText(err error) string {
 }
 
 // collect runs a query and returns all of its rows.
-func collect[T any](ctx context.Context, tx transaction, query string, args []any, scan func(*sql.Rows, *T) error) ([]T, error) {
+func collect[T any](
+	ctx context.Context, tx transaction, query string, args []any, scan func(*sql.Rows, *T) error,
+) ([]T, error) {
 	rows, err := tx.conn.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, err

@@ -83,7 +83,8 @@ func (t *topicRelay) run(ctx context.Context) {
 		t.setPaused(err)
 		if err != nil {
 			t.checked = time.Time{}
-			t.pageBytes = minPageBytes                                                                       // the next page may be stuck for long too
+			// The next page may be stuck for long too.
+			t.pageBytes = minPageBytes
 			_ = concurrent.Sleep(ctx, failures.failed(t.log, "the topic is paused, and its rows wait", err)) // the loop checks ctx
 			continue
 		}
@@ -278,7 +279,9 @@ func checkSettings(settings protocol.TopicSettings) error {
 }
 
 func (t *topicRelay) delete(ctx context.Context, rows published) error {
-	return t.relay.transact(ctx, func(ctx context.Context, tx transaction) error { return tx.delete(ctx, t.name, rows) })
+	return t.relay.transact(ctx, func(ctx context.Context, tx transaction) error {
+		return tx.delete(ctx, t.name, rows)
+	})
 }
 
 func (t *topicRelay) deletePublished(ctx context.Context) error {

@@ -12,7 +12,7 @@ import (
 // queryTimeout ends a transaction on a connection that has silently died.
 const queryTimeout = 30 * time.Second
 
-// beginInPostgreSQL changes settings only for one transaction, because the application or a pooler may share the session.
+// beginInPostgreSQL changes settings for one transaction only: the application or a pooler may share the session.
 //
 // Serializable reads would make the application's transactions fail. The timeout frees the locks of a relay that has
 // vanished before its commit. Without row_security, a policy that appears after the check of begin causes an error.

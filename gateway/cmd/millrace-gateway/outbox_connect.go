@@ -160,5 +160,6 @@ func connectionStringError(err error) error {
 	if file, ok := errors.AsType[*os.PathError](err); ok {
 		return fmt.Errorf("the database's connection string: %w", file)
 	}
-	return errors.New("the database's connection string is invalid; write postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE, with special characters percent-encoded")
+	return errors.New("the database's connection string is invalid; " +
+		"write postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE, with special characters percent-encoded")
 }

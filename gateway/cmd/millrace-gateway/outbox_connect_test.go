@@ -33,7 +33,8 @@ func TestHostaddrReplacesOnlyTheAddress(t *testing.T) {
 }
 
 func TestConnectTimeoutLeavesTimeForOtherHosts(t *testing.T) {
-	for text, want := range map[string]time.Duration{"0": 5 * time.Second, "2": 2 * time.Second, "60": 10 * time.Second} {
+	timeouts := map[string]time.Duration{"0": 5 * time.Second, "2": 2 * time.Second, "60": 10 * time.Second}
+	for text, want := range timeouts {
 		config, err := databaseConnector{variable: "host=a connect_timeout=" + text}.config()
 		require.NoError(t, err)
 		require.Equal(t, want, config.ConnectTimeout)

@@ -146,7 +146,8 @@ func TestAnnouncedCommitSurvivesACrash(t *testing.T) {
 	f.exec(`CREATE TABLE orders (id int)`)
 	f.exec(`CHECKPOINT`)
 	f.relay(defaults)
-	f.exec(`INSERT INTO orders VALUES (1); INSERT INTO millrace_outbox (topic, message) VALUES ('sales', '{"value":1}')`)
+	f.exec(`INSERT INTO orders VALUES (1);
+		INSERT INTO millrace_outbox (topic, message) VALUES ('sales', '{"value":1}')`)
 	system.Await(t, "the message", func() bool { return len(f.values("sales")) == 1 })
 
 	server.Crash(t)
@@ -173,4 +174,15 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		f.awaitRows("sales", 0, 1)
 		require.Equal(t, []string{"é", "ü"}, f.values("sales"), encoding)
 	}
+}
+
+func TestPoolerGivesUpItsReadOnlySession(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.exec(`ALTER ROLE postgres SET default_transaction_read_only = on`) // only new sessions have it, and they keep it
+	healthz := f.startRelay(writeFile(t, "user=postgres dbname=postgres host="+server.StartPooler(t)))
+	awaitPage(t, healthz, 503, "read-only")
+	f.exec(`ALTER ROLE postgres RESET default_transaction_read_only`)
+	f.relayRow("1")
 }

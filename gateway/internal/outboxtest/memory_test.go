@@ -61,7 +61,8 @@ func TestAllTopicsShareOneLimitOnRows(t *testing.T) {
 func TestRowLargerThanEveryLimitKeepsItsPlace(t *testing.T) {
 	withEachDatabase(t, func(f *fixture) {
 		f.topic("sales", client.TopicMaxMessageBytes(20<<20))
-		f.add(message("sales", "k", "1"), message("sales", "k", strings.Repeat("2", 17<<20)), message("sales", "k", "333"))
+		large := strings.Repeat("2", 17<<20)
+		f.add(message("sales", "k", "1"), message("sales", "k", large), message("sales", "k", "333"))
 		f.relay(defaults)
 		f.awaitRows("sales", 0, 0)
 		var sizes []int

@@ -62,8 +62,11 @@ func TestOpenSnapshotMakesNoPageReadAllDeletedRows(t *testing.T) {
 			stop()
 			require.NoError(t, f.db.Close()) // its sessions report their statistics
 			f.db = db
-			system.Await(t, "the statistics", func() bool { return f.count(`SELECT n_tup_del FROM pg_stat_user_tables`) == rows })
-			visits := f.count(`SELECT sum(idx_tup_read) + (SELECT seq_tup_read FROM pg_stat_user_tables) FROM pg_stat_user_indexes`)
+			system.Await(t, "the statistics", func() bool {
+				return f.count(`SELECT n_tup_del FROM pg_stat_user_tables`) == rows
+			})
+			visits := f.count(`SELECT sum(idx_tup_read) + (SELECT seq_tup_read FROM pg_stat_user_tables)
+				FROM pg_stat_user_indexes`)
 			t.Logf("%d visits for each row", visits/rows)
 			require.Less(t, visits/rows, 10)
 		})
@@ -125,7 +128,8 @@ func TestNumbersThatAreUsedAgainAreFound(t *testing.T) {
 	_, db := startPostgres(t, "fsync=off")
 	f := salesFixture(t, db)
 	f.relay(defaults)
-	for _, restart := range []string{`TRUNCATE millrace_outbox RESTART IDENTITY`, `SELECT setval('millrace_outbox_seq_seq', 1)`} {
+	restarts := []string{`TRUNCATE millrace_outbox RESTART IDENTITY`, `SELECT setval('millrace_outbox_seq_seq', 1)`}
+	for _, restart := range restarts {
 		f.addFiller(4000)
 		f.awaitRows("sales", 0, 0)
 		f.exec(restart)

@@ -34,7 +34,8 @@ func Start(t *testing.T, settings ...string) *Server {
 
 // StartStandby is Start for a copy that follows s, which must listen on the default port of its Unix socket.
 func (s *Server) StartStandby(t *testing.T, settings ...string) *Server {
-	return launch(t, settings, "pg_basebackup", "-U", "postgres", "--host", s.Dir, "--write-recovery-conf", "-c", "fast")
+	return launch(t, settings, "pg_basebackup",
+		"-U", "postgres", "--host", s.Dir, "--write-recovery-conf", "--checkpoint=fast")
 }
 
 // launch runs a server on the data that one of PostgreSQL's programs creates.
