@@ -62,6 +62,15 @@ func newTopicRelay(r *Relay, name string, stop context.CancelFunc) *topicRelay {
 	}
 }
 
+// outcome is what a round without an error has shown.
+type outcome int
+
+const (
+	undecided  outcome = iota // it has published nothing, and must read on to see whether the topic works
+	progressed                // it has published rows, and more may wait
+	drained                   // it has left no row that may be published
+)
+
 // run relays rounds until ctx ends.
 func (t *topicRelay) run(ctx context.Context) {
 	// A round in progress gets some time to finish, so that a clean stop leaves no published row in the table.
@@ -76,21 +85,21 @@ func (t *topicRelay) run(ctx context.Context) {
 
 	var failures failureLog
 	for ctx.Err() == nil {
-		found, err := t.round(work, ctx)
+		result, err := t.round(work, ctx)
 		if ctx.Err() != nil {
 			return
+		}
+		if err == nil && result == undecided {
+			continue
 		}
 		t.setPaused(err)
 		if err != nil {
 			t.checked = time.Time{}
-			// The next page may be stuck for long too.
-			t.pageBytes = minPageBytes
 			_ = concurrent.Sleep(ctx, failures.failed(t.log, "the topic is paused, and its rows wait", err)) // the loop checks ctx
 			continue
 		}
-		t.pageBytes = maxPageBytes
 		failures.recovered(t.log, "the topic is no longer paused")
-		if !found {
+		if result == drained {
 			select {
 			case <-t.wake:
 			case <-ctx.Done():
@@ -113,37 +122,45 @@ func (t *topicRelay) closeProducer(ctx context.Context) {
 	t.producerMemory.resize(0)
 }
 
-// round publishes one page, and reports whether there was one. It starts none after stopping has ended.
-func (t *topicRelay) round(ctx, stopping context.Context) (found bool, err error) {
+// round publishes one page. It starts none after stopping has ended.
+func (t *topicRelay) round(ctx, stopping context.Context) (outcome, error) {
 	if err := t.deletePublished(ctx); err != nil {
-		return false, err
+		return undecided, err
 	}
 	if err := t.check(ctx); err != nil {
-		return false, err
+		return undecided, err
 	}
 	r := t.relay
 	room, err := r.memory.reserve(stopping, t.pageBytes, t.needed)
 	if err != nil {
-		return false, err
+		return undecided, err
 	}
 	defer room.release()
 	readAt := time.Now()
 	page, found, err := t.nextPage(ctx, room)
 	t.needed = room.needed
-	if err = cmp.Or(t.skipped.account(&t.skippedMemory), err); err != nil || len(page) == 0 {
-		return found, err
+	err = cmp.Or(t.skipped.account(&t.skippedMemory), err)
+	switch {
+	case !found:
+		return drained, err
+	case err != nil || len(page) == 0:
+		return undecided, err
 	}
 	cost := costOf(page)
 	room.held.resize(min(room.held.amount, cost))
 
 	if err := t.openProducer(); err != nil {
-		return false, err
+		return undecided, err
 	}
 	p := publication{
 		topic: t.name, producer: t.producer, usedProducer: t.usedProducer, strict: r.options.Strict, readAt: readAt,
 	}
 	p.publish(ctx, page)
 	t.usedProducer = true
+	t.pageBytes = maxPageBytes
+	if p.err != nil {
+		t.pageBytes = minPageBytes // the next page may be stuck for long too
+	}
 	if p.volatile {
 		r.warnOfVolatileBroker()
 	}
@@ -153,7 +170,10 @@ func (t *topicRelay) round(ctx, stopping context.Context) (found bool, err error
 	if p.needsNewProducer || !t.producerMemory.keep(cost) {
 		t.closeProducer(ctx)
 	}
-	return true, err
+	if len(p.published.seqs) == 0 {
+		return undecided, err
+	}
+	return progressed, err
 }
 
 func (t *topicRelay) openProducer() (err error) {

@@ -4,6 +4,7 @@ package outboxtest
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -80,4 +82,25 @@ func TestManyTopicsTakeFewOfTheApplicationsConnections(t *testing.T) {
 	relay, _ := f.relay(outbox.RelayOptions{})
 	system.Await(t, "all rows", func() bool { return relay.Published() == 40 })
 	require.LessOrEqual(t, f.db.Stats().OpenConnections, 5)
+}
+
+func TestTopicThatFailsOnALargeRowStaysPaused(t *testing.T) {
+	withSQLite(t, func(f *fixture) {
+		topic := f.addBacklogs(1, 1, 100<<10)[0]
+		var sends atomic.Int32
+		failing := f.intercepted(func(client.Message) error {
+			sends.Add(1)
+			return protocol.UnknownOutcome
+		})
+		var log system.Output
+		relay, _ := f.relayWith(failing, outbox.RelayOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		pass(30 * time.Second)
+		require.Less(f, sends.Load(), int32(15))
+		require.Error(f, relay.Paused(topic))
+		require.Equal(f, 1, strings.Count(log.String(), "paused"))
+
+		f.exec(`DELETE FROM millrace_outbox`)
+		pass(10 * time.Second)
+		require.NoError(f, relay.Paused(topic))
+	})
 }
