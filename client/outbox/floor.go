@@ -18,7 +18,7 @@ type floor struct {
 
 	incarnation string // of the table to which the numbers belong
 	settled     int64  // the rows up to this number have committed, or never will
-	highest     int64  // of the rows that were read
+	last        int64  // of the latest page; a higher one from before may have been set back since
 	unsettled   int    // how many were read since awaited was set
 
 	awaited int64    // becomes settled when none of writers is left
@@ -32,11 +32,28 @@ const (
 	preparedWriter = "prepared"
 )
 
+// reset returns to the start, and forgets all that is known about the numbers.
+func (f *floor) reset() { *f = floor{seq: lowestSeq, incarnation: f.incarnation} }
+
+// verify resets the floor if a row waits below it: the sequence was set back, or a user has chosen the row's number or
+// changed its topic. polled is the lowest number that polls have seen. Its row may have been published since.
+func (f *floor) verify(ctx context.Context, tx transaction, topic string, polled int64) error {
+	if f.incarnation != tx.incarnation {
+		f.incarnation = tx.incarnation
+		f.reset()
+	}
+	if polled >= f.seq {
+		return nil
+	}
+	below, err := tx.waitsBetween(ctx, topic, polled, f.seq)
+	if below {
+		f.reset()
+	}
+	return err
+}
+
 // settle finds out which rows can no longer appear. It must run before the read that raises the floor.
 func (f *floor) settle(ctx context.Context, tx transaction) error {
-	if f.incarnation != tx.incarnation {
-		*f = floor{seq: lowestSeq, incarnation: tx.incarnation}
-	}
 	due := len(f.writers) > 0 || f.unsettled >= pageRows // listing the locks is too costly for every round
 	if tx.dialect != PostgreSQL || !due {
 		return nil
@@ -46,7 +63,7 @@ func (f *floor) settle(ctx context.Context, tx transaction) error {
 		return err
 	}
 	if len(f.writers) == 0 {
-		f.awaited, f.writers, f.unsettled = f.highest, writers, 0
+		f.awaited, f.writers, f.unsettled = f.last, writers, 0
 	} else if !slices.Contains(writers, preparedWriter) {
 		f.writers = slices.DeleteFunc(f.writers, func(w string) bool { return !slices.Contains(writers, w) })
 	}
@@ -59,6 +76,7 @@ func (f *floor) settle(ctx context.Context, tx transaction) error {
 // raise moves the floor toward the oldest waiting row. listed has the refused rows before that one.
 func (f *floor) raise(oldest int64, listed []listedRow) {
 	f.seq = min(oldest, f.settled+1)
+	f.settled = min(f.settled, f.seq-1) // verify would not notice if numbers above the floor were used again
 	f.refused = f.refusedBelow(listed)
 }
 
@@ -67,7 +85,7 @@ func (f *floor) holdsFor(listed []listedRow) bool {
 	if f.refusedBelow(listed) == f.refused {
 		return true
 	}
-	f.seq, f.refused = lowestSeq, 0
+	f.reset()
 	return false
 }
 
@@ -83,7 +101,8 @@ func (f *floor) refusedBelow(listed []listedRow) (n int) {
 // noteRead takes a page that is durable, so that a crash cannot give its numbers out again.
 func (f *floor) noteRead(page []row) {
 	if len(page) > 0 {
-		f.highest = max(f.highest, page[len(page)-1].seq)
+		f.last = page[len(page)-1].seq
+		f.awaited = min(f.awaited, f.last)
 		f.unsettled += len(page)
 	}
 }

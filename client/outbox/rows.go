@@ -61,6 +61,15 @@ func (tx transaction) list(ctx context.Context, topic string, floor int64, limit
 	})
 }
 
+// waitsBetween reports whether a topic has a waiting row with a number from first on, and below end.
+func (tx transaction) waitsBetween(ctx context.Context, topic string, first, end int64) (bool, error) {
+	query := fmt.Sprintf(`
+		SELECT seq FROM %s WHERE topic = $1 AND refusal IS NULL AND %s AND seq < $3
+		ORDER BY seq LIMIT 1`, tx.table, fromFloor)
+	found, err := collect(ctx, tx, query, []any{topic, first, end}, func(*sql.Rows, *struct{}) error { return nil })
+	return len(found) > 0, err
+}
+
 // listOf returns the argument of seqInList.
 func (tx transaction) listOf(seqs []int64) string {
 	numbers := make([]string, len(seqs))

@@ -188,7 +188,6 @@ func (t *topicRelay) openProducer() (err error) {
 // nextPage returns the rows that may be published now. found is also true if it has only read rows that must wait,
 // or that must be read again.
 func (t *topicRelay) nextPage(ctx context.Context, room *room) (page []row, found bool, err error) {
-	t.lowerFloor()
 	defer t.shareFloor()
 	var stoppedBy []int64
 	err = t.relay.transact(ctx, func(ctx context.Context, tx transaction) (err error) {
@@ -220,6 +219,9 @@ func (t *topicRelay) nextPage(ctx context.Context, room *room) (page []row, foun
 
 // read has the results of nextPage, for rows that may not be durable yet.
 func (t *topicRelay) read(ctx context.Context, tx transaction, room *room) (page []row, found bool, err error) {
+	if err := t.floor.verify(ctx, tx, t.name, t.takeOldestPolled()); err != nil {
+		return nil, false, err
+	}
 	if err := t.floor.settle(ctx, tx); err != nil {
 		return nil, false, err
 	}
@@ -241,13 +243,12 @@ func (t *topicRelay) read(ctx context.Context, tx transaction, room *room) (page
 	return t.skipped.page(ctx, tx, room, t.name, &t.floor)
 }
 
-// lowerFloor includes the rows that polls have seen. One can be below the floor if a user has chosen its number, or has
-// changed its topic.
-func (t *topicRelay) lowerFloor() {
+func (t *topicRelay) takeOldestPolled() int64 {
 	t.relay.mu.Lock()
 	defer t.relay.mu.Unlock()
-	t.floor.seq = min(t.floor.seq, t.oldestPolled)
+	oldest := t.oldestPolled
 	t.oldestPolled = math.MaxInt64
+	return oldest
 }
 
 func (t *topicRelay) shareFloor() {

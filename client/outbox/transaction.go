@@ -28,7 +28,7 @@ type transaction struct {
 	conn *sql.Conn
 
 	// Only PostgreSQL has these.
-	incarnation string // changes with the server and with TRUNCATE, after which numbers can be used again
+	incarnation string // changes with the server, TRUNCATE and RESTART, after which numbers can be used again
 	roundTrip   time.Duration
 	readOnly    bool
 	canConvert  bool // the database knows the encoding of its text
@@ -90,7 +90,8 @@ func (tx *transaction) begin(ctx context.Context) error {
 	tx.roundTrip = time.Since(started)
 	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean,
 		getdatabaseencoding() <> 'SQL_ASCII',
-		concat(date_part('epoch', pg_postmaster_start_time()), ' ', pg_relation_filenode($1::text::regclass))`
+		concat(date_part('epoch', pg_postmaster_start_time()), ' ', pg_relation_filenode($1::text::regclass),
+			' ', pg_relation_filenode(pg_get_serial_sequence($1::text, 'seq')::regclass))`
 	var rowSecurity bool
 	answer := tx.conn.QueryRowContext(ctx, query, tx.table)
 	if err := answer.Scan(&rowSecurity, &tx.readOnly, &tx.canConvert, &tx.incarnation); err != nil {

@@ -3,8 +3,10 @@
 package outboxtest
 
 import (
+	"context"
 	"database/sql"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -128,7 +130,7 @@ func TestNumbersThatAreUsedAgainAreFound(t *testing.T) {
 	_, db := startPostgres(t, "fsync=off")
 	f := salesFixture(t, db)
 	f.relay(defaults)
-	restarts := []string{`TRUNCATE millrace_outbox RESTART IDENTITY`, `SELECT setval('millrace_outbox_seq_seq', 1)`}
+	restarts := []string{`TRUNCATE millrace_outbox RESTART IDENTITY`, setSequenceBack}
 	for _, restart := range restarts {
 		f.addFiller(4000)
 		f.awaitRows("sales", 0, 0)
@@ -136,4 +138,97 @@ func TestNumbersThatAreUsedAgainAreFound(t *testing.T) {
 		f.relayRow(restart)
 	}
 	require.Len(t, f.valuesWithoutFiller(), 2)
+}
+
+// slowPolls makes it unlikely that a poll finds a row that a topic's next read would miss.
+var slowPolls = outbox.RelayOptions{PollInterval: 500 * time.Millisecond}
+
+// overtake inserts the first row of a key, and commits two later rows of no key. finish commits the first row, and then
+// the key's second.
+func (f *fixture) overtake() (finish func() error) {
+	late, err := f.db.BeginTx(f.Context(), nil)
+	require.NoError(f, err)
+	require.NoError(f, outbox.Add(f.Context(), late.ExecContext, message("sales", "k", "1")))
+	f.add(message("sales", "", "overtakes"), message("sales", "", "filler"))
+	return func() error {
+		if err := late.Commit(); err != nil {
+			return err
+		}
+		return outbox.Add(f.Context(), f.db.ExecContext, message("sales", "k", "2"))
+	}
+}
+
+// holdSend returns a client that stops before it sends a value, until release is called.
+func (f *fixture) holdSend(value string) (c *client.Client, await, release func()) {
+	var reached atomic.Bool
+	released, release := context.WithCancel(f.Context())
+	c = f.intercepted(func(m client.Message) error {
+		if string(m.Value) == value {
+			reached.Store(true)
+			<-released.Done()
+		}
+		return nil
+	})
+	return c, func() { system.Await(f, "the send of "+value, reached.Load) }, release
+}
+
+const setSequenceBack = `SELECT setval('millrace_outbox_seq_seq', 1)`
+
+func TestLateCommitKeepsItsPlaceAfterTheSequenceIsSetBack(t *testing.T) {
+	t.Parallel()
+	_, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.addFiller(4000)
+	c, awaitSend, release := f.holdSend("overtakes")
+	f.relayWith(c, slowPolls)
+	f.awaitRows("sales", 0, 0)
+
+	f.exec(setSequenceBack)
+	finish := f.overtake()
+	awaitSend()
+	require.NoError(t, finish())
+	release()
+	f.awaitRows("sales", 0, 0)
+	require.Equal(t, []string{"overtakes", "1", "2"}, f.valuesWithoutFiller())
+}
+
+func TestFirstReadAfterTheSequenceIsSetBackBeginsAtTheStart(t *testing.T) {
+	t.Parallel()
+	_, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.topic("other")
+	f.addFiller(4000)
+	f.add(message("sales", "", "old"))
+	c, awaitSend, release := f.holdSend("old")
+	f.relayWith(c, slowPolls)
+	awaitSend()
+
+	f.exec(setSequenceBack)
+	finish := f.overtake()
+	f.add(message("other", "", "shows that a poll has seen the later rows"))
+	f.awaitRows("other", 0, 0)
+	require.NoError(t, finish())
+	release()
+	f.awaitRows("sales", 0, 0)
+	values := slices.DeleteFunc(f.valuesWithoutFiller(), func(v string) bool { return v == "overtakes" })
+	require.Equal(t, []string{"old", "1", "2"}, values)
+}
+
+func TestRestartOfTheSequenceIsNoticedWithoutAPoll(t *testing.T) {
+	t.Parallel()
+	_, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.addFiller(2000)
+	f.add(message("sales", "", "old"))
+	c, awaitSend, release := f.holdSend("old")
+	f.relayWith(c, onePoll)
+	awaitSend()
+
+	f.exec(`ALTER TABLE millrace_outbox ALTER seq RESTART`)
+	f.add(message("sales", "k", "1"))
+	f.exec(`SELECT nextval('millrace_outbox_seq_seq') FROM generate_series(1, 3000)`) // as other topics would
+	f.add(message("sales", "k", "2"))
+	release()
+	system.Await(t, "the last row", func() bool { return slices.Contains(f.values("sales"), "2") })
+	require.Equal(t, []string{"old", "1", "2"}, f.valuesWithoutFiller())
 }
