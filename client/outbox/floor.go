@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"math"
 	"slices"
+	"time"
 )
 
 // floor is where the reads of a topic begin. While any snapshot is open, PostgreSQL keeps the index entries of deleted
@@ -21,12 +22,17 @@ type floor struct {
 	last        int64  // of the latest page; a higher one from before may have been set back since
 	unsettled   int    // how many were read since awaited was set
 
-	awaited int64    // becomes settled when none of writers is left
-	writers []string // transactions
+	awaited  int64     // becomes settled when none of writers is left
+	writers  []string  // transactions
+	listedAt time.Time // when the writers were last listed
 }
 
 const (
 	lowestSeq = math.MinInt64
+	noRow     = math.MaxInt64 // the oldest waiting row of a topic that has none
+
+	// settleInterval is how long the floor stays behind less than a page of rows.
+	settleInterval = 5 * time.Second
 
 	// preparedWriter stands for all prepared transactions, because preparing one changes its name in pg_locks.
 	preparedWriter = "prepared"
@@ -54,7 +60,8 @@ func (f *floor) verify(ctx context.Context, tx transaction, topic string, polled
 
 // settle finds out which rows can no longer appear. It must run before the read that raises the floor.
 func (f *floor) settle(ctx context.Context, tx transaction) error {
-	due := len(f.writers) > 0 || f.unsettled >= pageRows // listing the locks is too costly for every round
+	overdue := f.lags() && time.Since(f.listedAt) >= settleInterval
+	due := len(f.writers) > 0 || f.unsettled >= pageRows || overdue // listing the locks is too costly for every round
 	if tx.dialect != PostgreSQL || !due {
 		return nil
 	}
@@ -62,6 +69,7 @@ func (f *floor) settle(ctx context.Context, tx transaction) error {
 	if err != nil {
 		return err
 	}
+	f.listedAt = time.Now()
 	if len(f.writers) == 0 {
 		f.awaited, f.writers, f.unsettled = f.last, writers, 0
 	} else if !slices.Contains(writers, preparedWriter) {
@@ -73,11 +81,26 @@ func (f *floor) settle(ctx context.Context, tx transaction) error {
 	return nil
 }
 
+// lags reports whether settling would let the floor pass more rows.
+func (f *floor) lags() bool { return f.last > f.settled }
+
 // raise moves the floor toward the oldest waiting row. listed has the refused rows before that one.
 func (f *floor) raise(oldest int64, listed []listedRow) {
 	f.seq = min(oldest, f.settled+1)
 	f.settled = min(f.settled, f.seq-1) // verify would not notice if numbers above the floor were used again
 	f.refused = f.refusedBelow(listed)
+}
+
+// raiseIfEmpty is raise for a topic that may have no rows at all.
+func (f *floor) raiseIfEmpty(ctx context.Context, tx transaction, topic string) error {
+	if f.settled < f.seq {
+		return nil
+	}
+	listed, err := tx.list(ctx, topic, f.seq, 1)
+	if err == nil && len(listed) == 0 {
+		f.raise(noRow, nil)
+	}
+	return err
 }
 
 // holdsFor reports whether the refused rows below the floor are still refused. Otherwise it returns to the start.

@@ -62,7 +62,8 @@ type skippedRows map[rowID]keyDigest
 func (s *skippedRows) page(
 	ctx context.Context, tx transaction, room *room, topic string, f *floor,
 ) (page []row, found bool, err error) {
-	listed, err := tx.list(ctx, topic, f.seq, min(len(*s), maxSkipped)+pageRows)
+	limit := min(len(*s), maxSkipped) + pageRows
+	listed, err := tx.list(ctx, topic, f.seq, limit)
 	if err != nil {
 		return nil, false, err
 	}
@@ -71,6 +72,8 @@ func (s *skippedRows) page(
 	}
 	if i := slices.IndexFunc(listed, func(l listedRow) bool { return !l.refused }); i >= 0 {
 		f.raise(listed[i].seq, listed)
+	} else if len(listed) < limit {
+		f.raise(noRow, listed)
 	}
 	blocked, unread := s.keep(listed)
 	if len(unread) == 0 {

@@ -100,11 +100,21 @@ func (t *topicRelay) run(ctx context.Context) {
 		}
 		failures.recovered(t.log, "the topic is no longer paused")
 		if result == drained {
-			select {
-			case <-t.wake:
-			case <-ctx.Done():
-			}
+			t.awaitWork(ctx)
 		}
+	}
+}
+
+// awaitWork waits for new rows, or until the floor can rise. Polls begin there, so it must rise without rows too.
+func (t *topicRelay) awaitWork(ctx context.Context) {
+	var settle <-chan time.Time
+	if t.relay.queries.dialect == PostgreSQL && t.floor.lags() {
+		settle = time.After(settleInterval - time.Since(t.floor.listedAt))
+	}
+	select {
+	case <-t.wake:
+	case <-settle:
+	case <-ctx.Done():
 	}
 }
 
@@ -238,7 +248,7 @@ func (t *topicRelay) read(ctx context.Context, tx transaction, room *room) (page
 		t.floor.raise(page[0].seq, nil)
 		return page, true, nil
 	case t.relay.options.Strict:
-		return nil, false, nil
+		return nil, false, t.floor.raiseIfEmpty(ctx, tx, t.name)
 	}
 	return t.skipped.page(ctx, tx, room, t.name, &t.floor)
 }
