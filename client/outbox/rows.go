@@ -149,6 +149,10 @@ func (tx transaction) makeDurable(ctx context.Context, topic string, seq int64) 
 			WHEN 'off' THEN set_config('synchronous_commit', 'local', true) END
 		FROM %s WHERE topic = $1 AND seq = $2 FOR UPDATE`, tx.table)
 	locked, err := collect(ctx, tx, query, []any{topic, seq}, func(*sql.Rows, *struct{}) error { return nil })
+	const insufficientPrivilege = "42501"
+	if sqlState(err) == insufficientPrivilege {
+		return false, fmt.Errorf("%w; grant the user UPDATE on %s, which locking a row needs", err, tx.table)
+	}
 	return len(locked) > 0, err
 }
 

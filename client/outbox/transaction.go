@@ -108,11 +108,18 @@ func (tx *transaction) begin(ctx context.Context) error {
 // exists, because it skips those schemas of the search_path on which the user lacks USAGE.
 func explainMissingTable(err error) error {
 	const undefinedTable, invalidSchemaName = "42P01", "3F000"
-	var coded interface{ SQLState() string } // the errors of pgx and of lib/pq
-	missing := errors.As(err, &coded) && (coded.SQLState() == undefinedTable || coded.SQLState() == invalidSchemaName)
-	if !missing {
+	if state := sqlState(err); state != undefinedTable && state != invalidSchemaName {
 		return err
 	}
 	return fmt.Errorf("%w; create the table with the SQL from millrace-gateway outbox schema, "+
 		"or check the user's search_path and its USAGE right on the schema", err)
+}
+
+// sqlState returns the code of an error from PostgreSQL, or "".
+func sqlState(err error) string {
+	var coded interface{ SQLState() string } // the errors of pgx and of lib/pq
+	if !errors.As(err, &coded) {
+		return ""
+	}
+	return coded.SQLState()
 }

@@ -186,3 +186,18 @@ func TestPoolerGivesUpItsReadOnlySession(t *testing.T) {
 	f.exec(`ALTER ROLE postgres RESET default_transaction_read_only`)
 	f.relayRow("1")
 }
+
+func TestMissingUpdateRightIsNamed(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	f.exec(`CREATE USER relay; GRANT SELECT, DELETE ON millrace_outbox TO relay`)
+	f.add(message("sales", "k", "1"))
+	restricted := *f
+	restricted.db = connect(t, connectionString(server)+" user=relay")
+	relay, _ := restricted.relay(defaults)
+	require.ErrorContains(t, f.awaitPause(relay, "sales"), "grant the user UPDATE")
+	require.Empty(t, f.values("sales"))
+	f.exec(`GRANT UPDATE ON millrace_outbox TO relay`)
+	f.awaitRows("sales", 0, 0)
+}
