@@ -84,6 +84,8 @@ func (s *skippedRows) page(
 		return nil, false, err
 	}
 
+	room.partial = room.partial || len(listed) == limit
+
 	refused := make(map[rowID]bool, len(listed))
 	for _, l := range listed {
 		refused[l.rowID] = l.refused

@@ -50,8 +50,9 @@ func newMemory() *memory {
 
 // room is the memory for one page.
 type room struct {
-	bytes  int64 // the limit of the page
-	needed int64 // set by a read whose first row does not fit
+	bytes   int64 // the limit of the page
+	needed  int64 // set by a read whose first row does not fit
+	partial bool  // set by a read that may have left rows behind
 
 	memory *memory
 	held   holding

@@ -82,6 +82,7 @@ func (tx transaction) listOf(seqs []int64) string {
 // readRows returns a page of the oldest rows that meet a condition. The first of its arguments is the topic.
 // If not even the oldest fits into the room, it returns none and sets room.needed.
 func (tx transaction) readRows(ctx context.Context, room *room, condition string, args ...any) ([]row, error) {
+	cost := fmt.Sprintf("%d + CASE WHEN size <= %d THEN size ELSE 0 END", rowOverhead, maxRowBytes)
 	// The limit is a subquery to hide it from PostgreSQL's planner, which then prefers the index's order. Statistics
 	// from before a burst would otherwise make it sort all of the topic's rows for each page.
 	query := fmt.Sprintf(`
@@ -92,13 +93,12 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 		)
 		SELECT seq, created, size, CASE WHEN size <= %[7]d AND total <= $%[6]d THEN message END
 		FROM (
-			SELECT *, row_number() OVER so_far AS place,
-				sum(%[8]d + CASE WHEN size <= %[7]d THEN size ELSE 0 END) OVER so_far AS total
-			FROM oldest WINDOW so_far AS (ORDER BY seq ROWS UNBOUNDED PRECEDING)
+			SELECT *, sum(%[8]s) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) AS total FROM oldest
 		) AS summed
-		WHERE place = 1 OR total <= $%[6]d ORDER BY seq`,
-		tx.created, tx.size, tx.table, condition, len(args)+1, len(args)+2, maxRowBytes, rowOverhead)
-	args = append(args, min(pageRows, room.bytes/rowOverhead), room.bytes)
+		WHERE total - (%[8]s) <= $%[6]d ORDER BY seq`,
+		tx.created, tx.size, tx.table, condition, len(args)+1, len(args)+2, maxRowBytes, cost)
+	limit := min(pageRows, room.bytes/rowOverhead)
+	args = append(args, limit, room.bytes)
 	page, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.seq, &r.created, &r.size, &r.line)
 	})
@@ -108,6 +108,11 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 	if len(page) > 0 && page[0].cost() > room.bytes {
 		room.needed = page[0].cost()
 		return nil, nil
+	}
+	overflows := costOf(page) > room.bytes // the first row that does not fit has arrived without its message
+	room.partial = overflows || int64(len(page)) == limit
+	if overflows {
+		page = page[:len(page)-1]
 	}
 	return page, tx.convertToUTF8(ctx, args[0], page)
 }

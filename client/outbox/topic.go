@@ -47,6 +47,7 @@ type topicRelay struct {
 	floor          floor
 	skipped        skippedRows
 	pageBytes      int64 // the most that the next page may have
+	waited         bool  // this round follows a wait for work
 	needed         int64 // bytes for a row that did not fit into the last page
 	producerMemory producerMemory
 	skippedMemory  holding
@@ -86,6 +87,7 @@ func (t *topicRelay) run(ctx context.Context) {
 	var failures failureLog
 	for ctx.Err() == nil {
 		result, err := t.round(work, ctx)
+		t.waited = false
 		if ctx.Err() != nil {
 			return
 		}
@@ -101,6 +103,7 @@ func (t *topicRelay) run(ctx context.Context) {
 		failures.recovered(t.log, "the topic is no longer paused")
 		if result == drained {
 			t.awaitWork(ctx)
+			t.waited = true
 		}
 	}
 }
@@ -182,6 +185,10 @@ func (t *topicRelay) round(ctx, stopping context.Context) (outcome, error) {
 	}
 	if len(p.published.seqs) == 0 {
 		return undecided, err
+	}
+	// A quiet topic leaves its next row to a poll. A busier one reads on, so that its rows need not wait for polls.
+	if quiet := t.waited && len(page) == 1 && !room.partial; quiet {
+		return drained, err
 	}
 	return progressed, err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/outbox"
 	"github.com/millrace-mq/millrace/test/testenv/postgres"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -58,6 +59,36 @@ func TestPollsOfAQuietTopicBeginBehindItsLastRow(t *testing.T) {
 			})
 			system.Await(t, "a poll that begins at row 11", passed.Load)
 			f.relayRow("found")
+		})
+	}
+}
+
+func TestOnlyAQuietTopicLeavesItsNextRowToAPoll(t *testing.T) {
+	small, large := message("sales", "", "small"), message("sales", "", strings.Repeat("x", 5<<20))
+	for name, c := range map[string]struct {
+		polled []client.Message
+		left   int64
+	}{
+		"one row":              {[]client.Message{small}, 1},
+		"two rows":             {[]client.Message{small, small}, 0},
+		"one row fills a page": {[]client.Message{small, large}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSQLite(t, func(f *fixture) {
+				f.topic("sales", client.TopicMaxMessageBytes(8<<20))
+				f.add(message("sales", "", "starts the topic"))
+				held, _, release := f.holdSend("small")
+				f.relayWith(held, outbox.RelayOptions{PollInterval: 10 * time.Second})
+				pass(time.Second)
+				f.add(c.polled...)
+				pass(10 * time.Second)
+				f.add(message("sales", "", "arrives during the round"))
+				release()
+				pass(time.Second)
+				require.Equal(f, c.left, f.status("sales").Waiting)
+				pass(10 * time.Second)
+				require.Zero(f, f.status("sales").Waiting)
+			})
 		})
 	}
 }
