@@ -431,8 +431,8 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 			return err
 		}
 		end, t := log.Written(), owners[dir]
-		// Check reports what cannot be read.
-		_ = t.expiry.Count(log, log.Start(), t.stored, t.known.Settings, r.report.Head.Cut, r.Now())
+		cut := r.report.Head.Cut
+		_ = t.expiry.Count(log, log.Start(), t.stored, t.known.Settings, cut, r.Now()) // Check reports what cannot be read
 		if !r.mayBeOpen {
 			r.mayBeOpen, err = tracker.MayHaveOpenTransactions(stage, dir, log)
 		}
