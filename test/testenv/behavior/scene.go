@@ -226,7 +226,14 @@ func (s *scene) awaitFiltered(queue string, filtered uint64, want counts) {
 	s.Helper()
 	want.Accepted = want.Ready + want.Leased + want.Retrying + want.Acked + want.Dead + want.Expired + filtered
 	var got counts
-	s.eventually(func() bool { got = s.describe(queue).Counts; return got == want })
+	arrived := func() bool {
+		got = s.describe(queue).Counts
+		return got == want
+	}
+	// A thousand single jobs can outlast one wait on a busy machine, so it is repeated while more are acked.
+	for acked := uint64(0); !s.eventually(arrived) && got.Acked > acked && got.Acked < want.Acked; {
+		acked = got.Acked
+	}
 	require.Equal(s, want, got, "counters of %s after the jobs %v", queue, s.jobs())
 }
 
