@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -65,6 +66,16 @@ func TestACommandDoesNotRaiseAMemberOfAnOldCluster(t *testing.T) {
 	require.NoError(t, RaiseDirectory(identityOf(t, "level8")))
 }
 
+func TestAMemberThatHasTheBaseLevelStartsOnAFullDisk(t *testing.T) {
+	disk := identityOf(t, "level8")
+	full := vfs.Fault(disk, vfs.FailFrom(1, syscall.ENOSPC, vfs.OpCreate))
+	_, f, err := readIdentity(full)
+	require.NoError(t, err)
+	o := Options{Disk: full}
+	require.NoError(t, o.raiseForStart(1, f))
+	require.NoError(t, RaiseDirectory(full))
+}
+
 func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9} {
 		disk := identityOf(t, fixture)
@@ -76,6 +87,7 @@ func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 		_, f, err = readIdentity(disk)
 		require.NoError(t, err)
 		require.Equal(t, max(reached, meta.BaseLevel), f.Reached)
+		require.GreaterOrEqual(t, f.Level, meta.BaseLevel)
 		require.NoError(t, writeBootstrapState(disk, f))
 		require.False(t, admits(disk, newestOf080), fixture)
 		require.Equal(t, reached < 9, admits(disk, newestOf090), fixture)
