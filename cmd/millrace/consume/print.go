@@ -50,11 +50,13 @@ type textRecords struct {
 	format  *record.Format
 	out     *cli.LazyWriter
 	line    []byte
-	attempt int // as in jsonRecords
+	attempt int           // as in jsonRecords
+	placed  record.Placed // reused, because the format's functions make it escape
 }
 
 func (p *textRecords) print(r *client.Record) error {
-	p.line = p.format.Append(p.line[:0], &record.Placed{Topic: r.Topic, Partition: r.Partition, Attempt: p.attempt, Record: &r.Record})
+	p.placed = record.Placed{Topic: r.Topic, Partition: r.Partition, Attempt: p.attempt, Record: &r.Record}
+	p.line = p.format.Append(p.line[:0], &p.placed)
 	_, err := p.out.Write(p.line)
 	return err
 }
