@@ -226,8 +226,8 @@ outbox-proof: ## Kill relays, a node and PostgreSQL under load, ROUNDS times (de
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -run '^TestCopyEquals' ./internal/outboxtest -rounds $(or $(ROUNDS),20)
 
 .PHONY: outbox-bench
-outbox-bench: ## Measure the outbox relay with ROWS rows (default 1000000), and beside River with JOBS jobs (default 100000; needs PostgreSQL)
-	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' ./internal/outboxtest -rows $(or $(ROWS),1000000)
+outbox-bench: ## Measure the outbox relay with ROWS rows (default 1000000), and beside River with JOBS jobs (default 100000; STEADY=15m adds a steady load; needs PostgreSQL)
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' ./internal/outboxtest -rows $(or $(ROWS),1000000) -steady $(or $(STEADY),0)
 	cd examples/outbox && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' . -jobs $(or $(JOBS),100000)
 
 .PHONY: sets-bench

@@ -639,6 +639,10 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	s, err := catalog.SettingsOf(changes, old.List())
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
+	s.GrownAt = old.GrownAt
+	if s.Partitions > old.Partitions && t.findsIDsAfterGrowth() {
+		s.GrownAt = t.broker.rt.Time.Latest()
+	}
 	if err == nil && s.Partitions < old.Partitions {
 		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))
 	}

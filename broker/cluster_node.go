@@ -49,6 +49,7 @@ func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	if err != nil {
 		return code.AtTopic(mt.Name, err)
 	}
+	s.GrownAt = mt.GrownAt
 	m.origins.mu.Lock()
 	defer m.origins.mu.Unlock()
 	newOrigins, err := m.applyTopic(mt, &s)
@@ -357,6 +358,9 @@ func (m *clusterNode) alterTopic(name string, changes *settingrules.TopicDefinit
 		settings = slices.DeleteFunc(slices.Clone(settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingCompress })
 	}
 	c := meta.AlterTopic{ID: t.id, Settings: settings, RemoveLabels: changes.Remove, Labels: changes.Set, MaxPartitions: m.live.Load().Partitions}
+	if s.Partitions > t.Settings().Partitions {
+		c.GrownAt = s.GrownAt
+	}
 	if err := m.propose(ctx, name, meta.Command{AlterTopic: &c}); err != nil {
 		return nil, err
 	}

@@ -31,6 +31,7 @@ const (
 	opAppendLetters leaderOp = "append_letters" // letters.Receiver.Append
 	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate
 	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops
+	opFindIDs       leaderOp = "find_ids"       // Topic.findIDs
 
 	opAppendOccurrences leaderOp = "append_occurrences" // recurring.Service.AppendOccurrences
 
@@ -49,7 +50,7 @@ func (o leaderOp) repeat() leadercall.Repeat {
 	switch o {
 	case opTransact, opCoordinate, opHoldOffset: // only the client knows whether the transaction can be repeated
 		return leadercall.Once
-	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opFlowHops, opAdmit, opInspectCoordinator:
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opFlowHops, opFindIDs, opAdmit, opInspectCoordinator:
 		return leadercall.ReadOnly
 	}
 	return leadercall.Repeatable
@@ -73,7 +74,10 @@ type leaderRequest struct {
 	Share    protocol.Run        `json:"share,omitzero"`
 	Source   backlog.ShareSource `json:"source,omitzero"`
 	Jobs     []jobwire.Link      `json:"jobs,omitempty"`
+	IDs      idSearch            `json:"ids,omitzero"`
 	frames   []byte
+
+	once bool // the caller does not wait for a leader
 }
 
 // leaderReply travels as JSON.
@@ -88,6 +92,7 @@ type leaderReply struct {
 
 	Fate jobs.LetterFate    `json:"fate,omitzero"`
 	Hops []logindex.FlowHop `json:"hops,omitempty"`
+	IDs  idSearchReply      `json:"ids,omitzero"`
 }
 
 // call has the leader of partition n serve r, and retries until ctx ends while there is no leader. A request that must
@@ -97,6 +102,7 @@ func (m *clusterNode) call(ctx context.Context, t *Topic, n uint32, r *leaderReq
 		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
 			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
 	}}
+	policy.Futile = func() bool { return r.once }
 	repeat := r.Op.repeat()
 	if repeat == leadercall.Once {
 		policy = leadercall.Policy{Patience: time.Second}
@@ -201,6 +207,8 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Fate, err = p.Jobs().FindLetterFate(ctx, r.Death)
 	case opFlowHops:
 		reply.Hops, err = p.Jobs().FindHops(ctx, r.Jobs)
+	case opFindIDs:
+		reply.IDs, err = t.findIDs(ctx, n, r)
 	case opAppendLetters:
 		// The sender chose this partition from its count of partitions. If the topic has grown since, a later leader of the
 		// source may have chosen another one, so the letters are refused.

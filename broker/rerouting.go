@@ -4,15 +4,16 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // CheckRerouting refuses to add partitions or change key_hash if that would harm a partition on this node. Keys and
-// message IDs then go to other partitions, which know nothing of their earlier messages: a repeated ID would be stored
-// again, a queue would run the jobs of a key out of order, and compaction would keep a key's old value. The topic's
-// settings count as they will be after the changes. A partition that could not be opened is assumed to be harmed.
+// message IDs then go to other partitions, which lack their earlier messages: a queue would run the jobs of a key out of
+// order, compaction would keep a key's old value, and after a change of key_hash a repeated ID would be stored again. The
+// topic's settings count as they will be after the changes. A partition that could not be opened is assumed to be harmed.
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
@@ -41,6 +42,9 @@ func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
 		if err := p.CheckMovingKeys(s); err != nil {
 			return err
 		}
+		if s.KeyHash == t.Settings().KeyHash && t.findsIDsAfterGrowth() {
+			return nil
+		}
 		return p.CheckRerouting(s.IDWindow)
 	case !errors.Is(unavailable, code.ErrUnavailable): // another node leads it
 		return nil
@@ -54,6 +58,9 @@ func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
 	}
 	return nil
 }
+
+// findsIDsAfterGrowth reports whether the partitions ask each other for message IDs after the topic has gained some.
+func (t *Topic) findsIDsAfterGrowth() bool { return t.broker.Level() >= meta.LevelGrowthWithIDs }
 
 // dependsOnKeys reports whether the topic, with the settings s, needs all messages of a key in one partition.
 func (t *Topic) dependsOnKeys(s *Settings) bool {

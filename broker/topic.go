@@ -37,6 +37,8 @@ type Topic struct {
 
 	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
 
+	idsUnanswered atomic.Bool // the last search for message IDs in all partitions has failed
+
 	subs   subscriptions
 	labels atomic.Pointer[settingrules.LabelTable] // published under the broker's admin lock
 	schema atomic.Pointer[schema.Schema]           // likewise; nil = none

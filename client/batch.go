@@ -295,6 +295,7 @@ type batch struct {
 	ticket    uint64 // of a scheduled batch
 	level     protocol.Level
 	duplicate bool
+	storedIn  uint32 // the partition of a duplicate's original
 	err       error
 
 	unreported  int  // failed records without a recipient

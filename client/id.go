@@ -13,7 +13,7 @@ import (
 func TopicIDWindow(d time.Duration) TopicOption { return topicDuration(protocol.SettingIDWindow, d) }
 
 // TopicMaxIDs limits the message IDs that each partition remembers. Beyond it, new IDs are refused with
-// protocol.Quota until old ones expire.
+// protocol.Quota until old ones expire. From the default of 1,000,000 on, only the broker's memory budget limits them.
 func TopicMaxIDs(n int) TopicOption { return topicCount(protocol.SettingMaxIDs, int64(n)) }
 
 // MessageID returns the Message.ID with which the record was published, or "".
@@ -135,7 +135,7 @@ func (l *pipeline) conflict(ids *protocol.RecordIter, i int, at *wire.Part) erro
 	for ids.Next() && ids.Record.Offset < uint64(i) {
 	}
 	id, _ := ids.Record.Headers.Get(protocol.IDHeader)
-	e := &IDConflictError{ID: string(id), First: Ack{Topic: l.topic.name, Partition: l.partition, Level: at.Level, Offset: at.Base, Cancelled: at.Cancelled}}
+	e := &IDConflictError{ID: string(id), First: Ack{Topic: l.topic.name, Partition: at.In(l.partition), Level: at.Level, Offset: at.Base, Cancelled: at.Cancelled}}
 	if at.Ticket {
 		e.First.Offset, e.First.Ticket = 0, at.Base
 	}

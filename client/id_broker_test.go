@@ -307,31 +307,15 @@ func TestIDAndPlainMessagesKeepTheirOrderAcrossRetries(t *testing.T) {
 	})
 }
 
-func TestIDsAreRoutedAndKeepATopicFromGainingPartitions(t *testing.T) {
+func TestIDsAreRoutedAndKeepATopicFromChangingItsHash(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		for i, outcome := range strings.Fields(x.send("0=v 1=v 2=v 3=v 4=v 5=v")) {
 			require.Contains(x, outcome, fmt.Sprintf("t/%d@", protocol.PartitionOf(fmt.Append(nil, i), 4)))
 		}
-		require.ErrorContains(x, x.set(client.TopicPartitions(5)), "remembers message IDs")
-		require.NoError(x, x.set(client.TopicRetention(time.Hour)))
-		testenv.Sleep(time.Minute)
-
-		stale := producer(x.T, x.c)
-		_, err := stale.Send(x.Context(), withID("=plain"))
-		require.NoError(x, err)
-		m := withID("a=1")
-		for i := 0; protocol.PartitionOf([]byte(m.ID), 4) != 0; i++ { // a partition that is open, so that no OPEN tells of the change
-			m.ID = fmt.Sprint("a", i)
-		}
-		require.NoError(x, x.set(client.TopicPartitions(5)))
-		_, err = stale.Send(x.Context(), m)
-		require.ErrorIs(x, err, protocol.UnknownPartition)
-		testenv.Sleep(time.Millisecond)
-		ack, err := stale.Send(x.Context(), m)
-		require.NoError(x, err)
-		require.Equal(x, protocol.PartitionOf([]byte(m.ID), 5), ack.Partition)
-
-		require.NoError(x, x.set(client.TopicPartitions(6), client.TopicIDWindow(0)))
+		otherHash := client.TopicKeyHash(protocol.KeyHashCRC32)
+		require.ErrorContains(x, x.set(otherHash), "remembers message IDs")
+		require.ErrorContains(x, x.set(otherHash, client.TopicPartitions(5)), "remembers message IDs")
+		require.NoError(x, x.set(otherHash, client.TopicIDWindow(0)))
 		require.NotContains(x, x.send("b=1 b=1"), "=")
 	}, client.TopicPartitions(4), client.TopicIDWindow(time.Minute))
 }

@@ -526,7 +526,7 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		l.p.failTransaction(err)
 	}
 	b.base, b.level, b.err = at.Base, at.Level, err
-	b.duplicate = at.Duplicate
+	b.duplicate, b.storedIn = at.Duplicate, at.In(l.partition)
 	// Only acknowledged batches count for bufferGrowth.
 	b.growsBuffer = err == nil && at.Base != NoOffset && l.topic.growsBuffer.Load()
 	if at.Ticket {
@@ -575,6 +575,9 @@ func (b *batch) ack(l *pipeline, i int) Ack {
 		a.Offset = b.base + uint64(i)
 	}
 	a.Duplicate = b.duplicate
+	if b.duplicate {
+		a.Partition = b.storedIn
+	}
 	return a
 }
 

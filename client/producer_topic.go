@@ -128,8 +128,8 @@ func (t *topic) allPipelines() (pipelines []*pipeline) {
 
 // choose returns the partition for m, out of n: the explicit one, else by key, else by ID, else the sticky partition.
 //
-// IDs are checked for each partition separately, so a repeated ID could escape the check after the topic has grown. For
-// a message with an ID, choose therefore records n in a, which is sent to the broker.
+// For a message with an ID, choose records n in a, which is sent to the broker. That tells it to look for the ID in other
+// partitions too after the topic has grown, and reveals a producer that has missed the growth.
 func (t *topic) choose(m *Message, a *attributes, n uint32) uint32 {
 	if m.Partition.n != 0 {
 		return m.Partition.orZero()

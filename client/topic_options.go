@@ -43,7 +43,7 @@ func TopicSettings(opts ...TopicOption) (protocol.TopicSettings, error) {
 // other settings return to the broker's defaults; otherwise they keep their values.
 //
 // Errors: those of TopicSettings; protocol.BadRequest if the topic has more partitions than TopicPartitions says, or
-// has fewer and remembers message IDs; protocol.Denied for a change without the right alter.
+// has fewer and its keys must not move; protocol.Denied for a change without the right alter.
 func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOption) (protocol.TopicInfo, error) {
 	named := slices.DeleteFunc(slices.Clone(opts), func(o TopicOption) bool { return o.complete })
 	complete := len(named) < len(opts)

@@ -78,12 +78,12 @@ var Classes = []ClassSpec{
 	{MagicAck, "ACK", ToClient, 1, fields(
 		FieldSpec{"level", 1, 1, "level reached"},
 		FieldSpec{"status", 2, 2, "0 = success, otherwise the payload is an Error"},
-		FieldSpec{"flags", 4, 1, "1 the run was scheduled, 2 its records were already stored, 4 another ACK of the run follows, 8 its IDs belong to other messages"},
+		FieldSpec{"flags", 4, 1, "1 the run was scheduled, 2 its records were already stored, 4 another ACK of the run follows, 8 its IDs belong to other messages, 16 those were cancelled, 32 the earlier messages are in another partition"},
 		FieldSpec{"handle", 5, 4, "of the run; FIFO per handle: a run's answer ends with the first ACK that has no flag 4"},
 		FieldSpec{"offset", 9, 8, "assigned base offset; for a scheduled run, the ticket of its first frame, with consecutive tickets for the rest; for a refused run, its sequence"},
 		keySizeField, payloadSizeField,
 		FieldSpec{"records", 25, 4, "records acknowledged: the whole run, or its next part"}),
-		"nothing, or the Error"},
+		"nothing, the Error, or with flag 32 the position"},
 	{MagicDeliver, "DELIVER", ToClient, 1, fields(
 		FieldSpec{"subscription", 1, 4, "from SUBSCRIBE, QUEUE_SUBSCRIBE or POOL_SUBSCRIBE"},
 		FieldSpec{"flags", 5, 2, "1 end of log, 2 subscription done, 4 leases, 8 gaps, 16 status"},

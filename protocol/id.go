@@ -24,6 +24,50 @@ const AckConflict uint8 = 8
 // AckCancelled accompanies AckConflict if the earlier messages were cancelled, while they were delayed or in a queue.
 const AckCancelled uint8 = 16
 
+// AckElsewhere accompanies AckDuplicate or AckConflict if the earlier messages are in another partition, because the topic
+// has gained partitions since. The header then has no position, and the payload has it; see AckPosition.
+const AckElsewhere uint8 = 32
+
+// AckPosition is where the records of a successful ACK are stored.
+type AckPosition struct {
+	Base      uint64 // the first offset, or with AckTicket the first ticket
+	Flags     uint8  // of the ACK
+	Partition uint32 // only with AckElsewhere
+}
+
+// elsewhereBytes is the size of the payload of an ACK with AckElsewhere.
+//
+//	partition u32 | offset or ticket u64 | the flag AckTicket u8
+const elsewhereBytes = 13
+
+// AppendAck appends a successful ACK for records at p to dst.
+func (p AckPosition) AppendAck(dst []byte, level Level, handle, records uint32) []byte {
+	var h Header
+	if p.Flags&AckElsewhere == 0 {
+		h.PutAck(level, OK, handle, p.Base, records, 0)
+		h.SetAckFlags(p.Flags)
+		return append(dst, h[:]...)
+	}
+	// A client that ignores the payload must not take the position for one in its own partition.
+	h.PutAck(level, OK, handle, NoStop, records, elsewhereBytes)
+	h.SetAckFlags(p.Flags &^ AckTicket)
+	dst = binary.BigEndian.AppendUint32(append(dst, h[:]...), p.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, p.Base)
+	return append(dst, p.Flags&AckTicket)
+}
+
+// AckPositionOf reads the position from a successful ACK.
+func AckPositionOf(h *Header, payload []byte) AckPosition {
+	if h.AckFlags()&AckElsewhere == 0 || len(payload) < elsewhereBytes {
+		return AckPosition{Base: h.Offset(), Flags: h.AckFlags() &^ AckElsewhere}
+	}
+	return AckPosition{
+		Partition: binary.BigEndian.Uint32(payload),
+		Base:      binary.BigEndian.Uint64(payload[4:]),
+		Flags:     h.AckFlags() | payload[12]&AckTicket,
+	}
+}
+
 // CancelFreeIDs in the flags of SCHEDULE_CANCEL lets the IDs of the batch be used again. It also applies to a batch
 // that was cancelled before.
 const CancelFreeIDs uint16 = 1

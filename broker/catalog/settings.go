@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -31,7 +32,10 @@ type Settings struct {
 	ArchiveBytes     int64         // of a partition; 0 = no limit
 
 	IDWindow time.Duration // 0 = message IDs are not checked
-	MaxIDs   int           // of a partition
+	MaxIDs   int           // of a partition; see IDLimit
+
+	// GrownAt is when the topic last gained partitions, in ns since 1970, or 0. It is not in List, because nobody sets it.
+	GrownAt int64
 
 	Replicas int // in a cluster; 0 = not set, as for a topic of a standalone broker
 
@@ -131,6 +135,18 @@ func (s *Settings) Value(id protocol.SettingID) uint64 {
 		}
 	}
 	return 0
+}
+
+// unlimitedIDs is the value of max_ids from which only the memory budget limits the IDs. It is the default, which every
+// stored topic has unless a user has chosen another value.
+const unlimitedIDs = 1_000_000
+
+// IDLimit returns how many message IDs a partition may remember.
+func (s *Settings) IDLimit() int {
+	if s.MaxIDs >= unlimitedIDs {
+		return math.MaxInt
+	}
+	return s.MaxIDs
 }
 
 // BacklogShare is each partition's part of MaxBacklog, rounded up; 0 = no limit.

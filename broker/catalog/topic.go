@@ -37,7 +37,7 @@ const (
 // names the topics whose dead letters it holds. labels, omitted if empty, has those of its subscriptions.
 // schemas has the versions of the topic's schema. A file that has it is of format 2, which earlier versions refuse,
 // because they would accept any value and then drop the field. restored is set if the topic was restored into a running
-// broker; earlier versions ignore it.
+// broker; earlier versions ignore it. grown_at, omitted if 0, is Settings.GrownAt.
 const (
 	File    = "TOPIC" // its name
 	Kind    = "topic" // of sealed file
@@ -55,6 +55,7 @@ type record struct {
 	Labels   settingrules.LabelTable `json:"labels,omitempty"`
 	Schemas  schemawire.History      `json:"schemas,omitempty"`
 	Restored *Restore                `json:"restored,omitempty"`
+	GrownAt  int64                   `json:"grown_at,omitempty"`
 	Settings map[string]uint64       `json:"settings"`
 }
 
@@ -81,6 +82,7 @@ type Restore struct {
 // encode returns the topic as the JSON of its file.
 func (t *Topic) encode() ([]byte, error) {
 	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Restored: t.Restored, Settings: make(map[string]uint64)}
+	r.GrownAt = t.Settings.GrownAt
 	var err error
 	if r.Labels, err = settingrules.ParseLabelTable(t.Labels); err != nil {
 		return nil, err
@@ -123,7 +125,7 @@ func decode(body []byte) (t Topic, err error) {
 	}
 	t.Name, t.Made, t.Epochs, t.Origins = r.Name, r.Made, r.Epochs, r.Origins
 	t.Labels, t.Schemas = r.Labels.Text(), r.Schemas.Text()
-	t.Restored = r.Restored
+	t.Restored, t.Settings.GrownAt = r.Restored, r.GrownAt
 	return t, nil
 }
 

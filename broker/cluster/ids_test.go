@@ -33,7 +33,7 @@ func TestIDsSurviveFailoverOnlyWithTheirMessages(t *testing.T) {
 		direct, forwarded := old.Client(), c.Others(old)[0].Client()
 		first, err := sendWithID(t, forwarded, "a", "1", time.Minute)
 		require.NoError(t, err)
-		_, err = forwarded.EnsureTopic(t.Context(), "t", client.TopicPartitions(2))
+		_, err = forwarded.EnsureTopic(t.Context(), "t", client.TopicKeyHash(protocol.KeyHashCRC32), client.TopicPartitions(2))
 		require.ErrorContains(t, err, "remembers message IDs")
 
 		old.Isolate()

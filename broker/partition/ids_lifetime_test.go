@@ -52,7 +52,7 @@ func TestARepeatOfACancelledJobIsToldOfTheCancellation(t *testing.T) {
 	})
 }
 
-func TestATopicCannotGainPartitionsWhileItRemembersIDs(t *testing.T) {
+func TestATopicCannotRerouteWhileItRemembersIDs(t *testing.T) {
 	withRunning(t, func(r *running) {
 		require.NoError(r, r.p.CheckRerouting(time.Minute))
 		r.publishWithIDs("a")

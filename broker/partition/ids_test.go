@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"strconv"
 	"testing"
 	"time"
 
@@ -124,4 +125,16 @@ func TestARunBeyondMaxIDsKeepsNoneOfItsIDs(t *testing.T) {
 	require.Equal(t, Receipt{Index: 2}, publish("b"))
 	require.Equal(t, 2, p.RememberedIDs())
 	require.NoError(t, publish("a", "b").Err, "repeats are never refused")
+}
+
+func TestOnlyMemoryLimitsIDsByDefault(t *testing.T) {
+	p := openPartition(t)
+	const perRun = 20_000
+	ids := make([]string, perRun)
+	for run := 0; p.RememberedIDs() <= p.topic.Settings().MaxIDs; run++ {
+		for i := range ids {
+			ids[i] = strconv.Itoa(run*perRun + i)
+		}
+		require.NoError(t, p.AppendOnce([]storage.Entry{batchWithIDs(t, protocol.Prelude{}, ids...)}, false, nil)[0].Err)
+	}
 }

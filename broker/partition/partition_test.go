@@ -47,6 +47,7 @@ func (*plainTopic) HasSubscriptions() bool             { return false }
 func (*plainTopic) Schema() *schema.Schema             { return nil }
 func (*plainTopic) SubscriptionUsed(uint32)            {}
 func (*plainTopic) SubscriptionName(uint32) string     { return "q" }
+func (*plainTopic) AwaitPartitions(uint32) error       { return nil }
 func (t *plainTopic) Settings() *catalog.Settings      { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.

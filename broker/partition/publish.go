@@ -173,7 +173,7 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 	exempt := capped && p.backlog.Exempt(&entries[0].Run)
 	switch {
 	case b.ids != nil:
-		b.state, err = p.openStateForIDs()
+		b.state, err = p.openStateForRun(b.ids)
 	case b.kind == appender.Delayed:
 		b.state, err = p.openState()
 	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.HasDeadSteps.Load():

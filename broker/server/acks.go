@@ -31,6 +31,8 @@ type ack struct {
 	local    bool  // in a cluster: target only has to be synced on this node, not committed
 	refused  *protocol.Error
 	reply    *protocol.SettleReply // for a SETTLE; nil = every item took effect
+
+	partition uint32 // with AckElsewhere: the one that base is in
 }
 
 // ackQueue is a handle's FIFO of acks that wait for durability. Acks are sent in the order of their runs and SETTLEs,
@@ -51,7 +53,7 @@ type ackQueue struct {
 
 // ackChunk is one block of an ackQueue's linked list.
 type ackChunk struct {
-	list [50]ack
+	list [47]ack
 	next *ackChunk
 }
 
@@ -156,9 +158,8 @@ func (o *outbox) putAck(id uint32, a ack) {
 	}
 	var h protocol.Header
 	if a.refused == nil {
-		h.PutAck(a.level, protocol.OK, id, a.base, a.records, 0)
-		h.SetAckFlags(a.flags)
-		o.pending = append(o.pendingBuffer(), h[:]...)
+		position := protocol.AckPosition{Base: a.base, Flags: a.flags, Partition: a.partition}
+		o.pending = position.AppendAck(o.pendingBuffer(), a.level, id, a.records)
 		return
 	}
 	at := len(o.pending)

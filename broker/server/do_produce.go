@@ -180,7 +180,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 
 // addRun adds r to the runs of the current read. It also classifies the read as traffic, which decides whether a
 // publish loop may serve the connection. A loop serves many connections, so slow work stays with the reader: a large
-// read, an early append, or validation against a schema.
+// read, an early append, validation against a schema, or a search for IDs in other partitions.
 func (c *conn) addRun(r *producedRun) {
 	if c.runs == nil {
 		c.runs, _ = c.server.spares.runs.take()
@@ -189,7 +189,7 @@ func (c *conn) addRun(r *producedRun) {
 	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
 	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
 	switch {
-	case c.appendDue, c.runBytes > maxLoopRead, r.handle.part.HasSchema():
+	case c.appendDue, c.runBytes > maxLoopRead, r.handle.part.HasSchema(), r.handle.part.AsksOthers(&r.run):
 		c.loop.seen |= otherTraffic
 	case r.refused != nil: // a refusal waits for nothing, so it suits either kind of loop
 	// The topic acknowledges runs before their commit. Those acks must not be delayed by a loop's commitWait.
@@ -372,6 +372,10 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 		}
 		if part.Cancelled {
 			a.flags |= protocol.AckCancelled
+		}
+		if part.Elsewhere {
+			a.flags |= protocol.AckElsewhere
+			a.partition = part.Partition
 		}
 		if i+1 < len(done.Parts) {
 			a.flags |= protocol.AckMore

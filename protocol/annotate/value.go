@@ -82,6 +82,7 @@ var Values = []ValueSpec{
 	{"ack flags", true, uint64(protocol.AckMore), "more", "another ACK of the same run follows"},
 	{"ack flags", true, uint64(protocol.AckConflict), "conflict", "the records were not appended: their IDs belong to the messages at offset, which were cancelled or have another key, value or headers"},
 	{"ack flags", true, uint64(protocol.AckCancelled), "cancelled", "with conflict: the messages at offset were cancelled, while they were delayed or in a queue"},
+	{"ack flags", true, uint64(protocol.AckElsewhere), "elsewhere", "with duplicate or conflict: the earlier messages are in another partition, and the payload has their position"},
 	{"subscribe flags", true, uint64(protocol.SubscribeOneShot), "oneShot", "one DELIVER run within the request's timeout, then the subscription ends"},
 	{"subscribe flags", true, uint64(protocol.SubscribeHistory), "history", "include the archive: what retention and compaction removed, each range in its most complete version"},
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},

@@ -52,7 +52,7 @@ var Topic = [...]Row{
 	{ID: 18, Name: "id_window", Type: duration, Default: 10 * minute, Max: 30 * day, Zero: "IDs are not checked", Always: true, Feature: featureIDs,
 		Text: "how long a message ID is remembered, so that a repeat is not stored again"},
 	{ID: 19, Name: "max_ids", Type: count, Default: 1_000_000, Min: 1, Max: 10_000_000, Always: true, Feature: featureIDs,
-		Text: "message IDs that a partition remembers, at most 64 bytes each; further new IDs are refused until old ones expire"},
+		Text: "message IDs that a partition remembers, beyond which new ones are refused until old ones expire; from 1000000 on, only the memory budget limits them"},
 	{ID: 20, Name: "max_backlog", Type: count, Max: 1 << 53, Zero: "no limit", Feature: featureIDs,
 		Text: "messages that may wait for the slowest queue or group, divided equally among the partitions; a full partition refuses publishes with THROTTLED"},
 	{ID: 22, Name: "compress", Type: onOff, Max: 1, Zero: "off", Feature: featureIDs,

@@ -14,11 +14,10 @@ import (
 
 // refusedPairs has the reason for each pair that cannot meet.
 var refusedPairs = map[string]string{
-	workload.Pair(workload.JobWithID, "more_partitions"): "a topic that remembers IDs cannot gain partitions",
-	workload.Pair(workload.Chain, "cleanup"):             "the broker refuses successors in a compacted topic",
-	workload.Pair(workload.Chain, "compactions"):         "the broker refuses successors in a compacted topic",
-	workload.Pair(workload.Batch, "cleanup"):             "the broker refuses batches in a compacted topic",
-	workload.Pair(workload.Batch, "compactions"):         "the broker refuses batches in a compacted topic",
+	workload.Pair(workload.Chain, "cleanup"):     "the broker refuses successors in a compacted topic",
+	workload.Pair(workload.Chain, "compactions"): "the broker refuses successors in a compacted topic",
+	workload.Pair(workload.Batch, "cleanup"):     "the broker refuses batches in a compacted topic",
+	workload.Pair(workload.Batch, "compactions"): "the broker refuses batches in a compacted topic",
 }
 
 // prerequisites has the choice without which the broker refuses a setting or an action.

@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -77,6 +78,24 @@ func TestRepeatsOfMessagesThatShareATicketGetThatTicket(t *testing.T) {
 		require.NoError(t, p.Close(t.Context()))
 		for _, query := range []string{"", "?delay=1m"} {
 			a.lines().ok("POST /v1/topics/t/messages"+query, `{"id":"a","value":"v"}`, `{"id":"b","value":"v"}`).has("results.*.ticket", "1 1")
+		}
+	})
+}
+
+func TestARepeatHasTheAddressOfItsOriginalAfterTheTopicHasGrown(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		const post = "POST /v1/topics/t/messages"
+		ids := strings.Fields("a b c d e f")
+		for _, id := range ids {
+			a.with("Idempotency-Key", id).ok(post, "v")
+		}
+		a.ok("PATCH /v1/topics/t", `{"settings":{"partitions":8}}`)
+		time.Sleep(5 * time.Minute) // the API has learned of the partitions
+		for offset, id := range ids {
+			key, original := a.with("Idempotency-Key", id), strconv.Itoa(offset)
+			key.ok(post, "v").has("duplicate", "true").has("partition", "0").has("offset", original)
+			key.do(post, "other").problem(422, "ID_CONFLICT", "already used for t/0@"+original)
 		}
 	})
 }

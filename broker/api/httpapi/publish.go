@@ -492,8 +492,12 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 // the message's ID belongs to another message. The result points to partition and position, so that it needs no
 // allocation.
 func (p *publication) acknowledged(r *native.Run, m *newMessage, partition *uint32, position *uint64) (result, error) {
-	var flags uint8
-	*position, flags = r.Next(m.endsFrame)
+	at := r.Next(m.endsFrame)
+	flags := at.Flags
+	*position = at.Base
+	if flags&protocol.AckElsewhere != 0 {
+		partition = new(at.Partition)
+	}
 	stored := result{OK: true, Partition: partition, Offset: position, Duplicate: flags&protocol.AckDuplicate != 0}
 	if flags&protocol.AckTicket != 0 {
 		stored.Offset, stored.Ticket = nil, *position

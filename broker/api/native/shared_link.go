@@ -643,9 +643,9 @@ func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
 		return
 	}
 	r := h.runs[i]
-	part := ackPart{ack.Offset(), int(ack.RecordCount()), ack.AckFlags()}
+	part := ackPart{protocol.AckPositionOf(ack, payload), int(ack.RecordCount())}
 	r.err = cmp.Or(r.err, err)
-	if part.flags&protocol.AckMore != 0 {
+	if part.Flags&protocol.AckMore != 0 {
 		r.earlier = append(r.earlier, part)
 		return
 	}
@@ -656,27 +656,26 @@ func (h *handle) acknowledge(ack *protocol.Header, payload []byte) {
 
 // ackPart is one ACK of a run: consecutive messages at consecutive offsets or tickets.
 type ackPart struct {
-	base     uint64
+	protocol.AckPosition
 	messages int
-	flags    uint8
 }
 
-// Next returns the offset or ticket of the next message of an acknowledged publish, and its ACK flags. Call it once for
+// Next returns the position and the ACK flags of the next message of an acknowledged publish. Call it once for
 // each message, in order. Each ACK gives only a first position: offsets count up from there with each message, and
 // tickets with each frame, so endsFrame must say whether the message is the last of its frame.
-func (r *Run) Next(endsFrame bool) (position uint64, flags uint8) {
+func (r *Run) Next(endsFrame bool) protocol.AckPosition {
 	part := &r.last
 	if len(r.earlier) > 0 {
 		part = &r.earlier[0]
 	}
-	position, flags = part.base, part.flags
-	if endsFrame || flags&protocol.AckTicket == 0 {
-		part.base++
+	position := part.AckPosition
+	if endsFrame || position.Flags&protocol.AckTicket == 0 {
+		part.Base++
 	}
 	if part.messages--; part.messages == 0 && len(r.earlier) > 0 {
 		r.earlier = r.earlier[1:]
 	}
-	return position, flags
+	return position
 }
 
 // transact sends the parts of a transaction together, and waits for the response to the last.

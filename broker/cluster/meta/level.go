@@ -26,6 +26,10 @@ const LevelHeadersInIDs Level = 9
 // topic. Release 0.9.0 would give a frame with that mark to every queue.
 const LevelHiddenFromReaders Level = 9
 
+// LevelGrowthWithIDs lets a topic that remembers message IDs gain partitions. Release 0.9.0 cannot store the time of that
+// change, and does not ask other partitions for IDs.
+const LevelGrowthWithIDs Level = 9
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -87,6 +88,7 @@ func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 		return err
 	}
 	t.Settings, t.Labels = Merge(t.Settings, c.Settings), table
+	t.GrownAt = cmp.Or(c.GrownAt, t.GrownAt)
 	if err := schemawire.History(t.Schemas).CheckFloor(t.minDurability()); err != nil {
 		return err
 	}

@@ -151,6 +151,7 @@ type Topic struct {
 	Labels        map[string]map[string]string `json:"labels,omitempty"`        // a settingrules.LabelTable
 	Schemas       []schemawire.Version         `json:"schemas,omitempty"`       // a schemawire.History
 	Deleting      bool                         `json:"deleting,omitempty"`      // marked by MarkTopic
+	GrownAt       int64                        `json:"grown_at,omitempty"`      // when it last gained partitions, in ns since 1970
 }
 
 // Subscription returns the subscription with a name, or nil.

@@ -33,12 +33,12 @@ func describesAttempt(name []byte) bool {
 	return false
 }
 
-// fingerprints hashes a message's ID, which is its first header, with its content, so that a repeat can be told from another
+// probeOf hashes a message's ID, which is its first header, with its content, so that a repeat can be told from another
 // message with the same ID. The content is its key, its value and its other headers in any order, except attemptHeaders.
 //
-// Below meta.LevelHeadersInIDs, the table gets the hash without headers, and such entries stay until they expire. So both
-// forms are returned: first the one to enter, which withHeaders selects.
-func fingerprints(r *protocol.Record, withHeaders bool) (entered, other idtable.Fingerprint) {
+// Below meta.LevelHeadersInIDs, the table gets the hash without headers, and such entries stay until they expire. So the
+// probe has both forms, and withHeaders selects the one to enter.
+func probeOf(r *protocol.Record, withHeaders bool) idtable.Probe {
 	_, id, headers, _ := r.Headers.Next()
 	var sum uint64
 	for name, value, rest, ok := headers.Next(); ok; name, value, rest, ok = rest.Next() {
@@ -48,7 +48,7 @@ func fingerprints(r *protocol.Record, withHeaders bool) (entered, other idtable.
 	}
 	plain := idtable.FingerprintOf(id, r.Key, r.Value)
 	if withHeaders {
-		return plain.WithHeaders(sum), plain
+		return idtable.ProbeOf(plain.WithHeaders(sum), plain)
 	}
-	return plain, plain.WithHeaders(sum)
+	return idtable.ProbeOf(plain, plain.WithHeaders(sum))
 }

@@ -1,14 +1,13 @@
 package ids
 
 import (
-	"fmt"
+	"cmp"
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
-	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,12 +19,14 @@ func InRun(r *protocol.Run) bool {
 
 // offered is one record of a run with IDs, and what the table said about it.
 type offered struct {
-	fingerprint idtable.Fingerprint
-	otherForm   idtable.Fingerprint // see fingerprints
-	position    idtable.Position
-	verdict     idtable.Verdict
-	relative    bool // position counts from the start of the append
-	first       bool // of its frame
+	probe     idtable.Probe
+	partition uint32 // of its original, if that is elsewhere
+	position  idtable.Position
+	verdict   idtable.Verdict
+	relative  bool // position counts from the start of the append
+	first     bool // of its frame
+	routed    bool // its producer chose the partition by the key or the ID
+	elsewhere bool // its original is in another partition, so it is not offered to this one's table
 }
 
 // Run is the scratch memory for appending one run with IDs.
@@ -34,6 +35,12 @@ type Run struct {
 	fresh   int            // records with the verdict New
 	batch   protocol.Batch // a frame without its repeats
 	frames  []byte         // the run without its repeats
+
+	// The numbers of partitions among which the producer chose for its frames; 0 = all frames name their partition.
+	fewestPartitions, mostPartitions uint32
+
+	claimed   []Query // see FindElsewhere
+	claimedIn *Shared
 }
 
 // keptIDRecords bounds the scratch memory that goes back to the pool.
@@ -41,24 +48,23 @@ const keptIDRecords = 1 << 16
 
 var idRuns = sync.Pool{New: func() any { return new(Run) }}
 
-// hash computes the fingerprint of each message in a run, and collects them in r.records. A frame may state how many
-// partitions its producer believed the topic to have. It returns that number if it differs from partitions, because the
-// messages may then have reached the wrong partition, and otherwise partitions.
-func (r *Run) hash(run []byte, partitions int, withHeaders bool) (routed int) {
-	routed = partitions
+// hash computes the fingerprint of each message in a run, and collects them in r.records.
+func (r *Run) hash(run []byte, withHeaders bool) {
+	r.fewestPartitions, r.mostPartitions = 0, 0
 	for len(run) > 0 {
 		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
 		run = run[len(f):]
-		if n := f.Prelude().FirstSequence; n != 0 && n != uint32(partitions) {
-			routed = int(n)
+		partitions := f.Prelude().FirstSequence // see Prelude.MarkIDs
+		routed := partitions != 0
+		if routed {
+			r.fewestPartitions = min(cmp.Or(r.fewestPartitions, partitions), partitions)
+			r.mostPartitions = max(r.mostPartitions, partitions)
 		}
 		it := protocol.Records(f)
 		for first := true; it.Next(); first = false {
-			entered, other := fingerprints(&it.Record, withHeaders)
-			r.records = append(r.records, offered{fingerprint: entered, otherForm: other, first: first})
+			r.records = append(r.records, offered{probe: probeOf(&it.Record, withHeaders), first: first, routed: routed})
 		}
 	}
-	return routed
 }
 
 // offerTo looks up each message of the run in the table, which says whether its ID is new, and provisionally enters the
@@ -76,7 +82,10 @@ func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
 		if delayed && o.first && frameHasNew { // the records of a frame share a ticket
 			next, frameHasNew = next+1, false
 		}
-		if o.verdict, o.position, o.relative = t.Offer(o.fingerprint, o.otherForm, next); o.verdict != idtable.New {
+		if o.elsewhere {
+			continue
+		}
+		if o.verdict, o.position, o.relative = t.Offer(o.probe, next); o.verdict != idtable.New {
 			continue
 		}
 		if t.Len() > limit {
@@ -142,9 +151,9 @@ func (r *Run) parts(base uint64, counts *env.Counts) (parts []dedupe.Part) {
 		if !ticket || o.first {
 			last++
 		}
-		if i == 0 || o.position != last || o.verdict != r.records[i-1].verdict {
+		if i == 0 || o.position != last || !o.sharesPart(&r.records[i-1]) {
 			parts = append(parts, dedupe.Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
-				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict})
+				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict, Elsewhere: o.elsewhere, Partition: o.partition})
 		}
 		parts[len(parts)-1].Records++
 		last = o.position
@@ -154,26 +163,26 @@ func (r *Run) parts(base uint64, counts *env.Counts) (parts []dedupe.Part) {
 	return parts
 }
 
-// Release returns the scratch memory to the pool, unless it is large.
+// sharesPart reports whether o has the verdict and the partition of the record before it.
+func (o *offered) sharesPart(before *offered) bool {
+	return o.verdict == before.verdict && o.elsewhere == before.elsewhere && o.partition == before.partition
+}
+
+// Release ends the run's claims, and returns the scratch memory to the pool, unless it is large.
 func (r *Run) Release() {
+	r.releaseClaims()
 	if cap(r.records) <= keptIDRecords && cap(r.frames)+r.batch.Cap() <= protocol.MaxRun {
 		r.records, r.frames = r.records[:0], r.frames[:0]
 		idRuns.Put(r)
 	}
 }
 
-// Read computes the fingerprints of a run's IDs, before any lock is taken. It refuses a redrive. It also refuses a run
-// that the producer routed for another number of partitions than the topic has, because the earlier copies of its IDs
-// may be in another partition.
+// Read computes the fingerprints of a run's IDs, before any lock is taken. It refuses a redrive.
 func (r *Run) Read(run *protocol.Run, in *env.Scope, shared *Shared) error {
-	s := in.Topic.Settings()
 	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
 	}
-	if routed := r.hash(run.Bytes, s.Partitions, shared.comparesHeaders(in)); routed != s.Partitions && s.IDWindow > 0 {
-		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
-			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", display.Count(routed, "partition"), s.Partitions)}
-	}
+	r.hash(run.Bytes, shared.comparesHeaders(in))
 	return nil
 }
 

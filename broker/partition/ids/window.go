@@ -35,6 +35,11 @@ const IDMemory = 35
 type Shared struct {
 	Size    atomic.Int64 // follows Table.Len
 	headers atomic.Bool  // meta.LevelHeadersInIDs has been reached
+	claims  claims
+
+	// ConfirmedGrowth is the topic's GrownAt once the leadership was confirmed after Settled. The table then has every ID
+	// that another partition can ask for.
+	ConfirmedGrowth atomic.Int64
 }
 
 // comparesHeaders reports whether new IDs are remembered with the headers of their messages. The level never falls, and
@@ -86,7 +91,7 @@ func (m *Window) Offer(r *Run, delayed bool) error {
 	if s.IDWindow <= 0 {
 		return nil
 	}
-	if r.offerTo(&m.Table, delayed, s.MaxIDs) {
+	if r.offerTo(&m.Table, delayed, s.IDLimit()) {
 		err := m.Memory.Admit(budget.IDs, int64(r.fresh)*IDMemory)
 		if err != nil {
 			m.Table.Rollback()
@@ -199,14 +204,13 @@ func (m *Window) Replay(f protocol.Frame) bool {
 		if delayed {
 			position = idtable.Ticket | idtable.Position(f.Index())
 		}
-		entered, _ := fingerprints(&it.Record, withHeaders)
-		put(entered, position, at)
+		put(probeOf(&it.Record, withHeaders).Fingerprint, position, at)
 	}
 	return true
 }
 
-// CheckRerouting refuses if the partition holds IDs that are younger than window. After a topic has gained
-// partitions, their repeats would go to another partition and be stored again.
+// CheckRerouting refuses if the partition holds IDs that are younger than window. It is for a change after which their
+// repeats would go to another partition and be stored again: a new key_hash, or more partitions during an upgrade.
 func (m *Window) CheckRerouting(window time.Duration) error {
 	if m.Table.Len() == 0 {
 		return nil
@@ -216,7 +220,8 @@ func (m *Window) CheckRerouting(window time.Duration) error {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while it remembers message IDs, because their repeats would go to other partitions", m.Topic.Name()),
+		Detail: fmt.Sprintf("topic %s cannot change key_hash, or gain partitions during an upgrade, while it remembers message IDs, "+
+			"because their repeats would go to other partitions", m.Topic.Name()),
 		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
 			left.Truncate(time.Second)+time.Second)}
 }

@@ -163,7 +163,7 @@ func (c *Conn) ack(h *protocol.Header, payload []byte) error {
 	if r == nil {
 		return nil // for a run of level none, which is not tracked
 	}
-	if err := r.answer(h, refusal(h.AckStatus(), payload)); err != nil || more {
+	if err := r.answer(h, payload); err != nil || more {
 		return err
 	}
 	c.answered = append(c.answered, r)

@@ -52,8 +52,10 @@ type Part struct {
 
 	// For a run with IDs, whose parts need not be whole frames:
 	Records   int
-	Conflict  bool // their IDs belong to other messages, which are at Base
-	Cancelled bool // with Conflict: the messages at Base were cancelled
+	Conflict  bool   // their IDs belong to other messages, which are at Base
+	Cancelled bool   // with Conflict: the messages at Base were cancelled
+	Elsewhere bool   // Base is in another partition than the run was sent to
+	Partition uint32 // with Elsewhere: that partition
 }
 
 // Run is the frames under one PRODUCE header. It is appended whole or not at all. It gets one ACK, or several if a
@@ -99,15 +101,15 @@ func (r *Run) Reset() {
 // becomes a Part. A refusal does not identify the part that it refers to.
 //
 // Errors: BadFrame if the ACK does not cover whole frames of the run.
-func (r *Run) answer(h *protocol.Header, refused error) error {
-	if refused != nil {
+func (r *Run) answer(h *protocol.Header, payload []byte) error {
+	if refused := refusal(h.AckStatus(), payload); refused != nil {
 		if r.Refused == nil {
 			r.Refused = refused
 		}
 		return nil
 	}
 	if r.IDs {
-		return r.answerIDs(h)
+		return r.answerIDs(h, protocol.AckPositionOf(h, payload))
 	}
 	flags, from, records := h.AckFlags(), r.answered, uint32(0)
 	// Count the frames that the ACK covers. If it covers the whole run, skip reading the frames, which have left the
@@ -134,10 +136,11 @@ func (r *Run) answer(h *protocol.Header, refused error) error {
 
 // answerIDs is answer for a run with IDs. A duplicate has a ticket if the original message was delayed, even if this
 // run is not scheduled.
-func (r *Run) answerIDs(h *protocol.Header) error {
-	flags := h.AckFlags()
-	p := Part{Base: h.Offset(), Records: int(h.RecordCount()), Level: h.Level(), Ticket: flags&protocol.AckTicket != 0,
-		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&(protocol.AckConflict|protocol.AckCancelled) != 0, Cancelled: flags&protocol.AckCancelled != 0}
+func (r *Run) answerIDs(h *protocol.Header, at protocol.AckPosition) error {
+	flags := at.Flags
+	p := Part{Base: at.Base, Records: int(h.RecordCount()), Level: h.Level(), Ticket: flags&protocol.AckTicket != 0,
+		Duplicate: flags&protocol.AckDuplicate != 0, Conflict: flags&(protocol.AckConflict|protocol.AckCancelled) != 0, Cancelled: flags&protocol.AckCancelled != 0,
+		Elsewhere: flags&protocol.AckElsewhere != 0, Partition: at.Partition}
 	// The last ACK of a run without a refusal must cover all remaining records.
 	left, mustComplete := r.Records-r.answered, flags&protocol.AckMore == 0 && r.Refused == nil
 	if p.Records <= 0 || p.Records > left || mustComplete && p.Records < left || p.Ticket && p.Base == 0 {
@@ -146,4 +149,12 @@ func (r *Run) answerIDs(h *protocol.Header) error {
 	r.answered += p.Records
 	r.Parts = r.part.Append(r.Parts, p)
 	return nil
+}
+
+// In returns the partition of Base, for a run that was sent to the partition sentTo.
+func (p *Part) In(sentTo uint32) uint32 {
+	if p.Elsewhere {
+		return p.Partition
+	}
+	return sentTo
 }

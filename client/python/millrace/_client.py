@@ -141,7 +141,7 @@ class Client:
     ) -> TopicInfo:
         """Creates the topic, or changes the given settings, such as partitions=8 or retention=timedelta(days=30).
 
-        A change needs the right alter. Partitions cannot be removed, nor added while the topic remembers message IDs.
+        A change needs the right alter. Partitions cannot be removed.
         `revision` is as for `ensure_queue`. With it, or with `complete`, other settings return to the broker's
         defaults, unless that would remove or move messages.
         """

@@ -271,7 +271,7 @@ class Queues:
             denied = error.code == "DENIED"
             if denied and queue not in self._topic_settings:  # the topic is left to its operator
                 return
-            # A busy topic cannot gain partitions, and few workers have the right to store a revision.
+            # A topic with busy keys may refuse more partitions, and few workers have the right to store a revision.
             optional = ("partitions", "revision") if denied else ("partitions",)
             required = {name: value for name, value in settings.items() if name not in optional}
             if error.retriable or required == settings:

@@ -143,7 +143,7 @@ export class Client {
 
   /**
    * Creates the topic, or changes the given settings, such as `{ partitions: 8, retention: '30d' }`. A change needs the
-   * right alter. Partitions cannot be removed, nor added while the topic remembers message IDs.
+   * right alter. Partitions cannot be removed.
    */
   async ensureTopic(topic: string, settings: Record<string, string | number | boolean> = {}, { revision, complete = false, signal, ...rest }: TopicOptions = {}): Promise<TopicInfo> {
     refuseUnknown(rest);

@@ -211,7 +211,8 @@ func (b *batch) handleResult() (again bool) {
 // and would be dropped as a duplicate. So a batch that is called a duplicate is sent once more with the other topBit,
 // and the later of the two offsets is the right one.
 func (b *batch) handleAck() (again bool) {
-	position, flags := b.Run.Next(true)
+	at := b.Run.Next(true)
+	position, flags := at.Base, at.Flags
 	offset := int64(position)
 	switch {
 	case b.duplicate && offset < b.offset:

@@ -625,7 +625,6 @@ func TestPageIsLimitedInBytes(t *testing.T) {
 	})
 }
 
-// The steps are those of docs/operations/outbox.md.
 func TestPartitionsCanBeAddedWhileRowsArrive(t *testing.T) {
 	withSQLite(t, func(f *fixture) {
 		f.topic("sales", client.TopicPartitions(2))
@@ -639,12 +638,8 @@ func TestPartitionsCanBeAddedWhileRowsArrive(t *testing.T) {
 			}
 		}
 		arrive(10)
-		require.ErrorContains(f, f.alter("sales", client.TopicPartitions(8)), "remembers message IDs")
-
-		require.NoError(f, f.alter("sales", client.TopicIDWindow(30*time.Second)))
-		arrive(60)
 		require.NoError(f, f.alter("sales", client.TopicPartitions(8)))
-		require.NoError(f, f.alter("sales", client.TopicIDWindow(10*time.Minute)))
+		arrive(60)
 		arrive(10)
 		f.awaitRows("sales", 0, 0)
 		require.ElementsMatch(f, want, f.values("sales"))

@@ -317,9 +317,8 @@ func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, mess
 	run, err := x.session.Produce(ctx, q.name, partition, protocol.LevelWritten, 0, frames)
 	if err == nil && q.fifo() {
 		for i, m := range messages {
-			// A duplicate ID counts as a success even if its body differs, so the error is ignored.
-			position, _ := run.Next(endsFrame(i))
-			m.result.SequenceNumber = sequenceNumber(partition, position)
+			// A duplicate ID counts as a success even if its body differs, so a conflict is ignored.
+			m.result.SequenceNumber = sequenceNumber(partition, run.Next(endsFrame(i)).Base)
 		}
 	}
 	return err

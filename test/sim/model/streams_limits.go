@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -13,23 +14,25 @@ func (s *Stream) entriesWithIDs(partition uint32) []Entry {
 	return slices.DeleteFunc(slices.Clone(s.Log[partition]), func(e Entry) bool { return s.Sends[e.Number].ID == "" })
 }
 
-// checkIDs checks that each partition remembers its IDs for their window, and no more of them than its limit.
+// checkIDs checks that the topic remembers its IDs for their window, also after it has gained partitions, and that no
+// partition remembers more of them than its limit.
 func (s *Stream) checkIDs(v *Verdict) {
 	surely := s.IDWindow - s.Slack
+	var all []Entry
 	for _, partition := range s.Log.partitions() {
 		entries := s.entriesWithIDs(partition)
-		previous := map[string]Entry{}
 		for i, e := range entries {
-			id := s.Sends[e.Number].ID
-			first, repeated := previous[id]
-			v.Require(!repeated || e.At-first.At >= surely, "id/window", "ID %s is stored at %v and, %v later, at %v", id, first.Address, e.At-first.At, e.Address)
-			previous[id] = e
 			v.Require(i < s.MaxIDs || e.At-entries[i-s.MaxIDs].At >= surely, "id/limit", "%v is beyond the limit of %d IDs", e.Address, s.MaxIDs)
-			if g := s.Growth; g != nil && g.Outcome == Done {
-				remembered := s.Sends[e.Number].DoneBefore(g.Start) && e.At+surely > g.End
-				v.Require(!remembered, "id/partitions", "partitions were added while the ID of %v was remembered", e.Address)
-			}
 		}
+		all = append(all, entries...)
+	}
+	slices.SortStableFunc(all, func(a, b Entry) int { return cmp.Compare(a.At, b.At) })
+	previous := map[string]Entry{}
+	for _, e := range all {
+		id := s.Sends[e.Number].ID
+		first, repeated := previous[id]
+		v.Require(!repeated || e.At-first.At >= surely, "id/window", "ID %s is stored at %v and, %v later, at %v", id, first.Address, e.At-first.At, e.Address)
+		previous[id] = e
 	}
 	for _, m := range s.Sends {
 		recognized := m.ID != "" && m.Duplicate || m.Refusal == IDConflict

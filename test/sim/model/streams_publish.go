@@ -21,7 +21,7 @@ func (s *Stream) checkAnswer(v *Verdict, m *Send) {
 	case OtherFailure:
 		justified = !s.Calm(m.End) || m.TimedOut && s.MaxBacklog > 0 && s.mayBeFull(s.callOfBatch(m))
 	case NewPartition:
-		justified = s.Growth != nil && s.Growth.PossibleBy(m.End)
+		justified = s.Growth != nil && s.Growth.PossibleBy(m.End) && !s.Calm(m.End)
 	case Fenced:
 		justified = m.Producer.Named && slices.ContainsFunc(s.Producers, func(p *Producer) bool { return p.Named && p != m.Producer })
 	case BacklogFull:

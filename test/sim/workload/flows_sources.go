@@ -92,7 +92,7 @@ func (w *flows) published(f *model.Flow, ack client.Ack, outcome model.Outcome) 
 
 func (w *flows) publishFlow(ctx context.Context, rng *rand.Rand, producer *client.Producer) {
 	f, m := w.newFlow(rng)
-	if w.On("flows.ids", 35) && rng.IntN(2) == 0 { // a topic that remembers IDs cannot gain partitions
+	if w.On("flows.ids", 35) && rng.IntN(2) == 0 {
 		m.ID = f.First.Name
 	}
 	ack, err := producer.Send(ctx, m)

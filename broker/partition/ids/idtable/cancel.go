@@ -93,7 +93,7 @@ func markOf(f Fingerprint, at Position) Mark {
 }
 
 // Fingerprint returns the entry of the mark, for Put.
-func (m Mark) Fingerprint() Fingerprint { return Fingerprint{id: m} }
+func (m Mark) Fingerprint() Fingerprint { return Fingerprint{id: ID(m)} }
 
 // withMark returns the position of a duplicate's original, with Cancelled added if that message was cancelled in a
 // queue. Such a cancellation is stored as a further entry, the message's Mark.

@@ -165,7 +165,7 @@ func cutEntry(b []byte) (f Fingerprint, position, time int64, rest []byte, ok bo
 	if len(b) < fingerprintBytes {
 		return f, 0, 0, nil, false
 	}
-	f = Fingerprint{[12]byte(b), binary.BigEndian.Uint32(b[12:])}
+	f = Fingerprint{ID(b), binary.BigEndian.Uint32(b[12:])}
 	b = b[fingerprintBytes:]
 	position, n := binary.Varint(b)
 	if n <= 0 {

@@ -28,7 +28,7 @@ func TestChunksRestoreTheTable(t *testing.T) {
 		ticket, free, limit := step-rng.Uint64N(40), rng.IntN(2) == 0, now-30e9
 		for _, table := range []*Table{&table, &twin} {
 			for _, id := range ids {
-				table.Offer(message(id, 0), message(id, 0), 0)
+				table.Offer(ProbeOf(message(id, 0), message(id, 0)), 0)
 			}
 			table.Commit(position, now)
 			table.Cancel(ticket, free)

@@ -44,7 +44,7 @@ func ReadSnapshot(b []byte, put func(f Fingerprint, position Position, at int64)
 	}
 	be := binary.BigEndian
 	for e := range slices.Chunk(b, SnapshotEntryBytes) {
-		put(Fingerprint{[12]byte(e), be.Uint32(e[12:])}, Position(be.Uint64(e[16:])), int64(be.Uint64(e[24:])))
+		put(Fingerprint{ID(e), be.Uint32(e[12:])}, Position(be.Uint64(e[16:])), int64(be.Uint64(e[24:])))
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 
 // Fingerprint stands for a message: a 96-bit hash of its ID, and a 32-bit hash of its content.
 type Fingerprint struct {
-	id      [12]byte
+	id      ID
 	content uint32
 }
 
@@ -142,23 +142,39 @@ func (t *Table) firstPending() number { return t.entries.end() - number(t.pendin
 // if so. A new ID is entered as pending, until Commit or Rollback, so that a repeat within the same append is found
 // too. next is the message's position relative to the start of the append. pending reports that the returned position
 // is such a relative one.
-// The original may have been entered with the other form of the fingerprint.
-func (t *Table) Offer(f, other Fingerprint, next Position) (v Verdict, at Position, pending bool) {
-	s, tag := t.index.find(&t.entries, &f)
+func (t *Table) Offer(p Probe, next Position) (v Verdict, at Position, pending bool) {
+	s, tag := t.index.find(&t.entries, &p.Fingerprint)
 	if s.free() {
-		t.index.fill(s, tag, t.entries.push(f))
+		t.index.fill(s, tag, t.entries.push(p.Fingerprint))
 		t.pending.add(next)
 		return New, next, true
 	}
-	n := s.number()
+	return t.compare(p, s.number())
+}
+
+// Find is Offer that enters nothing. It must not be called while IDs are pending.
+func (t *Table) Find(p Probe) (v Verdict, at Position) {
+	if t.Len() == 0 {
+		return New, 0
+	}
+	s, _ := t.index.find(&t.entries, &p.Fingerprint)
+	if s.free() {
+		return New, 0
+	}
+	v, at, _ = t.compare(p, s.number())
+	return v, at
+}
+
+// compare returns the results of Offer for a message that has the ID of entry n.
+func (t *Table) compare(p Probe, n number) (v Verdict, at Position, pending bool) {
 	v = Repeat
-	if content := t.entries.fingerprint(n).content; content != f.content && content != other.content {
+	if content := t.entries.fingerprint(n).content; content != p.content && content != p.otherContent {
 		v = Conflict
 	}
 	if i := n - t.firstPending(); i < number(t.pending.count) {
 		return v, t.pending.at(int(i)), true
 	}
-	at = t.withMark(f, t.entries.position(n))
+	at = t.withMark(p.Fingerprint, t.entries.position(n))
 	if at&Cancelled != 0 { // a success would tell the publisher that the message is going to be delivered
 		v = Conflict
 	}

@@ -40,7 +40,7 @@ func TestTheTableAgreesWithAMap(t *testing.T) {
 			} else if want.value == value {
 				verdict = Repeat
 			}
-			if v, at, r := table.Offer(message(id, value), message(id, value), Position(len(pending))); v != verdict || at != want.position || r != relative {
+			if v, at, r := table.Offer(ProbeOf(message(id, value), message(id, value)), Position(len(pending))); v != verdict || at != want.position || r != relative {
 				t.Fatalf("step %d, ID %d: got %v %v %v, want %v %v %v", now, id, v, at, r, verdict, want.position, relative)
 			}
 			if !known {
@@ -74,7 +74,7 @@ func TestAReusedIDOutlivesItsFirstUse(t *testing.T) {
 	table.Put(message(1, 1), 10, 100)
 	table.Put(message(1, 2), 20, 200)
 	table.Expire(100)
-	v, at, _ := table.Offer(message(1, 2), message(1, 2), 0)
+	v, at, _ := table.Offer(ProbeOf(message(1, 2), message(1, 2)), 0)
 	require.Equal(t, Repeat, v)
 	require.EqualValues(t, 20, at)
 }
@@ -106,7 +106,7 @@ func TestAnIDTakesAtMost48BytesWhileTheTableGrowsAndShrinks(t *testing.T) {
 func TestALargeAppendAllocatesNothingButItsEntries(t *testing.T) {
 	var table Table
 	for i := range 10_000 {
-		table.Offer(message(i, 0), message(i, 0), Position(i))
+		table.Offer(ProbeOf(message(i, 0), message(i, 0)), Position(i))
 	}
 	require.Zero(t, cap(table.pending.irregular))
 }
@@ -132,7 +132,7 @@ func TestASnapshotKeepsItsFormatAndHashes(t *testing.T) {
 	require.Equal(t, snapshot, hex.EncodeToString(b))
 
 	require.NoError(t, ReadSnapshot(b, restored.Put))
-	v, at, _ := restored.Offer(f, f, 0)
+	v, at, _ := restored.Offer(ProbeOf(f, f), 0)
 	require.Equal(t, Repeat, v)
 	require.Equal(t, Ticket|7, at)
 	require.EqualValues(t, 1005, restored.Oldest())
@@ -156,12 +156,12 @@ func TestCancelledAndFreedTicketsSurviveASnapshot(t *testing.T) {
 	for _, table := range []*Table{&table, &restored} {
 		require.Equal(t, []bool{true, false, false}, []bool{table.HoldsCancelled(2), table.HoldsCancelled(3), table.HoldsCancelled(4)})
 		for n, want := range []Position{99, 2, Ticket | Cancelled | 2, Ticket | Cancelled | 2, 2, 99, Ticket | 4} {
-			_, at, _ := table.Offer(id(n), id(n), 99)
+			_, at, _ := table.Offer(ProbeOf(id(n), id(n)), 99)
 			require.Equal(t, want, at, n)
 		}
 		table.Commit(0, 7)
 		table.Expire(6)
-		v, _, _ := table.Offer(id(5), id(5), 0)
+		v, _, _ := table.Offer(ProbeOf(id(5), id(5)), 0)
 		require.Equal(t, Repeat, v, "a freed ID that was used again outlives its first entry")
 	}
 }
@@ -179,7 +179,7 @@ func BenchmarkOffer(b *testing.B) {
 	b.ResetTimer()
 	for i := range b.N {
 		binary.BigEndian.PutUint64(id, uint64(i))
-		table.Offer(FingerprintOf(id, nil, value), FingerprintOf(id, nil, value), 0)
+		table.Offer(ProbeOf(FingerprintOf(id, nil, value), FingerprintOf(id, nil, value)), 0)
 		table.Commit(Position(i), 0)
 	}
 	b.StopTimer()

@@ -16,6 +16,9 @@ type Part struct {
 	Conflict  bool // their IDs belong to other messages, which are at Base
 	Cancelled bool // the messages at Base were cancelled
 
+	Elsewhere bool   // Base is in another partition of the topic
+	Partition uint32 // with Elsewhere: that partition
+
 	frames uint32
 	run    int // if Base is not known yet, the index in Table.taken plus 1; otherwise 0
 }
