@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"time"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client"
@@ -54,11 +55,27 @@ func encode(m client.Message, now time.Time) (line string, err error) {
 	if partition, chosen := m.Partition.Number(); chosen {
 		text = fmt.Appendf(text, `,"partition":%d`, partition)
 	}
-	text = append(text, '}')
-	if len(text) > maxRowBytes {
-		return "", errRowTooLarge(int64(len(text)))
+	// Some drivers, such as pgx, would store UTF-8 unconverted in a database that has another encoding.
+	line = escapeToASCII(string(append(text, '}')))
+	if len(line) > maxRowBytes {
+		return "", errRowTooLarge(int64(len(line)))
 	}
-	return string(text), nil
+	return line, nil
+}
+
+// escapeToASCII writes NUL and all characters beyond ASCII as JSON's escapes.
+func escapeToASCII(text string) string {
+	escaped := make([]byte, 0, len(text))
+	for _, r := range text {
+		if r != 0 && r < utf8.RuneSelf {
+			escaped = append(escaped, byte(r))
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			escaped = fmt.Appendf(escaped, `\u%04x`, unit)
+		}
+	}
+	return string(escaped)
 }
 
 func errRowTooLarge(size int64) error {

@@ -73,6 +73,7 @@ type Relay struct {
 	mu      sync.Mutex
 	topics  map[string]*topicRelay // guarded by mu
 	readErr error                  // guarded by mu: why the last poll failed, or nil
+	polling time.Time              // guarded by mu: when the poll in progress began, or zero
 }
 
 // NewRelay returns a relay from db to the client's broker. The caller closes both after Run has returned. The client's
@@ -107,6 +108,7 @@ func (r *Relay) Run(ctx context.Context) {
 	var failures failureLog
 	var p poller
 	for {
+		r.startPoll()
 		var waiting []waitingTopic
 		err := r.queries.onPrimary(ctx, r.db, func(ctx context.Context, tx transaction) (err error) {
 			waiting, err = p.poll(ctx, tx, r)
@@ -115,7 +117,7 @@ func (r *Relay) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		r.setReadError(err)
+		r.endPoll(err)
 		wait := r.options.PollInterval
 		if err != nil {
 			wait = failures.failed(r.options.Logger, "cannot read the outbox", err)
@@ -139,11 +141,22 @@ func (r *Relay) transact(ctx context.Context, statements work) error {
 	return r.queries.onPrimary(ctx, r.db, statements)
 }
 
-func (r *Relay) setReadError(err error) {
+func (r *Relay) startPoll() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.readErr = err
+	r.polling = time.Now()
 }
+
+func (r *Relay) endPoll(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.readErr, r.polling = err, time.Time{}
+}
+
+// slowPoll is the time after which a poll that is still in progress counts as failed.
+const slowPoll = 5 * time.Second
+
+var errSlowPoll = fmt.Errorf("the database has not answered for over %v", slowPoll)
 
 // dispatch wakes or starts the goroutines of the topics that have waiting rows, and stops those that are idle.
 func (r *Relay) dispatch(ctx context.Context, waiting []waitingTopic, running *sync.WaitGroup) {
@@ -179,10 +192,14 @@ func (r *Relay) Published() uint64 { return r.published.Load() }
 func (r *Relay) Paused(topic string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if t := r.topics[topic]; t != nil {
-		return cmp.Or(r.readErr, t.paused)
+	err := r.readErr
+	if err == nil && !r.polling.IsZero() && time.Since(r.polling) > slowPoll {
+		err = errSlowPoll
 	}
-	return r.readErr
+	if t := r.topics[topic]; t != nil {
+		return cmp.Or(err, t.paused)
+	}
+	return err
 }
 
 func (r *Relay) warnOfVolatileBroker() {
@@ -191,17 +208,22 @@ func (r *Relay) warnOfVolatileBroker() {
 	})
 }
 
-// failureLog logs a lasting failure once a minute, and paces the retries.
+// failureLog logs a lasting failure once a minute, or sooner if its reason changes, and paces the retries.
 type failureLog struct {
 	backoff time.Duration // 0 unless the last attempt failed
 	logged  time.Time
+	reason  string // that was logged last
 }
 
 // failed returns how long to wait before the next attempt.
 func (f *failureLog) failed(log *slog.Logger, message string, err error) time.Duration {
-	if f.backoff == 0 || time.Since(f.logged) >= time.Minute {
+	interval := time.Minute
+	if err.Error() != f.reason {
+		interval = 5 * time.Second // some reasons differ each time
+	}
+	if f.backoff == 0 || time.Since(f.logged) >= interval {
 		log.Warn(message, "error", err)
-		f.logged = time.Now()
+		f.logged, f.reason = time.Now(), err.Error()
 	}
 	f.backoff = min(max(2*f.backoff, minBackoff), maxBackoff)
 	return f.backoff

@@ -4,13 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 )
 
 // This file has the relay's SQL.
@@ -114,32 +111,7 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 	if overflows {
 		page = page[:len(page)-1]
 	}
-	return page, tx.convertToUTF8(ctx, args[0], page)
-}
-
-// convertToUTF8 reads those rows again that have arrived in the database's own encoding. Converting all rows would
-// garble those of drivers such as pgx, which store UTF-8 unconverted in a database of any encoding.
-func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) error {
-	invalid := map[int64]*row{}
-	for i := range page {
-		if tx.canConvert && !utf8.Valid(page[i].line) {
-			invalid[page[i].seq] = &page[i]
-		}
-	}
-	if len(invalid) == 0 {
-		return nil
-	}
-	query := fmt.Sprintf(`
-		SELECT seq, convert_to(message, 'UTF8') FROM %s
-		WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`, tx.table, tx.seqInList)
-	args := []any{topic, tx.listOf(slices.Collect(maps.Keys(invalid))), page[0].seq, page[len(page)-1].seq}
-	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
-		return rows.Scan(&r.seq, &r.line)
-	})
-	for _, r := range converted {
-		invalid[r.seq].line = r.line
-	}
-	return err
+	return page, nil
 }
 
 // makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With
@@ -249,15 +221,8 @@ func (tx transaction) setAside(ctx context.Context, topic string, refusals []ref
 
 // refusalText returns ASCII, which a database of any encoding can store. The error may quote any bytes of the message.
 func refusalText(err error) string {
-	var text []byte
-	for _, r := range fmt.Sprintf("%.*s", maxRefusalChars, err) {
-		if r == 0 || r >= utf8.RuneSelf {
-			text = fmt.Appendf(text, `\u%04x`, r)
-		} else {
-			text = append(text, byte(r))
-		}
-	}
-	return string(text[:min(len(text), maxRefusalChars)])
+	text := escapeToASCII(fmt.Sprintf("%.*s", maxRefusalChars, err))
+	return text[:min(len(text), maxRefusalChars)]
 }
 
 // collect runs a query and returns all of its rows.

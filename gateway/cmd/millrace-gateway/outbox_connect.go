@@ -160,6 +160,10 @@ func connectionStringError(err error) error {
 	if file, ok := errors.AsType[*os.PathError](err); ok {
 		return fmt.Errorf("the database's connection string: %w", file)
 	}
+	// The causes of this error quote only files and the values of TLS parameters.
+	if cause := errors.Unwrap(err); cause != nil && strings.HasSuffix(err.Error(), "failed to configure TLS ("+cause.Error()+")") {
+		return fmt.Errorf("TLS for the database: %w", cause)
+	}
 	return errors.New("the database's connection string is invalid; " +
 		"write postgres://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=MODE, with special characters percent-encoded")
 }

@@ -133,6 +133,7 @@ func TestCommandsRefuseBadArguments(t *testing.T) {
 		{"schema --table Outbox", 2, "invalid table name"},
 		{"schema --table a.b --dialect sqlite", 2, "no schema"},
 		{"refused", 78, "MILLRACE_DATABASE_URL"},
+		{"refused --database-url-file=" + writeFile(t, "host=localhost sslmode=verify-full sslrootcert="+writeFile(t, "")), 78, "TLS for the database: unable to add CA"},
 		{"refused --database-url-file=" + writeFile(t, "postgres://relay:hunter2%@/shop"), 78, "connection string is invalid"},
 		{"retry --seq 0" + database, 2, "--seq"},
 		{"retry --topic=" + database, 2, "--topic"},

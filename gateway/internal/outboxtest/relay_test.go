@@ -651,6 +651,22 @@ func TestPartitionsCanBeAddedWhileRowsArrive(t *testing.T) {
 	})
 }
 
+func TestRelayIsUnhealthyWhileTheDatabaseDoesNotAnswer(t *testing.T) {
+	withSQLite(t, func(f *fixture) {
+		relay, _ := f.relay(defaults)
+		pass(time.Minute)
+		require.NoError(f, relay.Paused(""))
+		f.db.SetMaxOpenConns(1)
+		only, err := f.db.Conn(f.Context())
+		require.NoError(f, err)
+		pass(10 * time.Second)
+		require.ErrorContains(f, relay.Paused(""), "has not answered")
+		require.NoError(f, only.Close())
+		pass(time.Second)
+		require.NoError(f, relay.Paused(""))
+	})
+}
+
 func TestRowsStayUntilAMajorityHasThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := clustertest.Start(t)
