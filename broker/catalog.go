@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/partition/ids"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -640,8 +641,8 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
 	s.GrownAt = old.GrownAt
-	if s.Partitions > old.Partitions && t.findsIDsAfterGrowth() {
-		s.GrownAt = t.broker.rt.Time.Latest()
+	if s.Partitions > old.Partitions && t.broker.GrowsWithIDs() {
+		s.GrownAt = ids.GrowthTime(t.broker.rt.Time)
 	}
 	if err == nil && s.Partitions < old.Partitions {
 		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))

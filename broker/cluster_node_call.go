@@ -31,7 +31,7 @@ const (
 	opAppendLetters leaderOp = "append_letters" // letters.Receiver.Append
 	opLetterFate    leaderOp = "letter_fate"    // jobs.Finder.FindLetterFate
 	opFlowHops      leaderOp = "flow_hops"      // jobs.Finder.FindHops
-	opFindIDs       leaderOp = "find_ids"       // Topic.findIDs
+	opFindIDs       leaderOp = "find_ids"       // Topic.answerIDs
 
 	opAppendOccurrences leaderOp = "append_occurrences" // recurring.Service.AppendOccurrences
 
@@ -76,8 +76,6 @@ type leaderRequest struct {
 	Jobs     []jobwire.Link      `json:"jobs,omitempty"`
 	IDs      idSearch            `json:"ids,omitzero"`
 	frames   []byte
-
-	once bool // the caller does not wait for a leader
 }
 
 // leaderReply travels as JSON.
@@ -102,7 +100,6 @@ func (m *clusterNode) call(ctx context.Context, t *Topic, n uint32, r *leaderReq
 		return &protocol.Error{Code: protocol.NoQuorum, Hint: "see millrace cluster status",
 			Detail: fmt.Sprintf("partition %d of topic %s has no leader that this node can reach", n, t.name)}
 	}}
-	policy.Futile = func() bool { return r.once }
 	repeat := r.Op.repeat()
 	if repeat == leadercall.Once {
 		policy = leadercall.Policy{Patience: time.Second}
@@ -208,7 +205,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opFlowHops:
 		reply.Hops, err = p.Jobs().FindHops(ctx, r.Jobs)
 	case opFindIDs:
-		reply.IDs, err = t.findIDs(ctx, n, r)
+		reply.IDs, err = t.answerIDs(ctx, n, r)
 	case opAppendLetters:
 		// The sender chose this partition from its count of partitions. If the topic has grown since, a later leader of the
 		// source may have chosen another one, so the letters are refused.

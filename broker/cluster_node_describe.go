@@ -28,6 +28,7 @@ func (t *Topic) metadata() *meta.Topic {
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	mt := &meta.Topic{Name: t.name, ID: t.id, Settings: t.Settings().List(), Epochs: t.epochs, Origins: t.originList(), Labels: t.liveLabels(), Schemas: t.schemas()}
+	mt.GrownAt = t.Settings().GrownAt
 	for _, p := range t.Partitions() {
 		_, _, newest := p.Subscriptions()
 		mt.Generation = max(mt.Generation, newest)

@@ -15,8 +15,19 @@ import (
 
 // This file looks for message IDs in all partitions of a topic that has gained some. Package ids has the rules.
 
-// findIDsTimeout bounds the search for the IDs of one publish. The other requests of its connection wait meanwhile.
-const findIDsTimeout = 3 * time.Second
+// The other requests of a connection wait for its searches. So while a partition does not answer, most searches fail at
+// once, and the others soon.
+const (
+	idSearchTimeout      = 3 * time.Second // outlasts an election
+	idSearchPause        = 2 * time.Second // after a failure
+	idSearchRetryTimeout = time.Second     // after that pause
+)
+
+// failedSearch is a search for IDs that a partition did not answer.
+type failedSearch struct {
+	at  time.Time
+	err error
+}
 
 // idSearch asks a node about the partitions that it leads. The ids.Query follows it.
 type idSearch struct {
@@ -30,17 +41,20 @@ type idSearchReply struct {
 	Unasked []uint32 `json:",omitempty"` // those of the search that other nodes lead
 }
 
-// AwaitPartitions brings this node's metadata up to date if the topic has fewer than n partitions in it.
-func (t topicHooks) AwaitPartitions(n uint32) error {
-	if n <= t.PartitionCount() {
-		return nil
-	}
-	return t.broker.catalog.sync(context.Background())
-}
+// CatchUp implements partition.Topic.
+func (t topicHooks) CatchUp(ctx context.Context) error { return t.broker.catalog.sync(ctx) }
 
-// FindIDs asks every partition of the topic, with one call to each node that leads any.
-func (t topicHooks) FindIDs(asker uint32, q ids.Query) (ids.Answer, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), findIDsTimeout)
+// AskForIDs asks every partition of the topic, with one call to each node that leads any.
+func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
+	timeout := idSearchTimeout
+	failed := t.failedSearch.Load()
+	if failed != nil {
+		if time.Since(failed.at) < idSearchPause {
+			return ids.Answer{}, failed.err
+		}
+		timeout = idSearchRetryTimeout
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	partitions := t.Settings().Partitions
 	var unasked []uint32
@@ -51,17 +65,16 @@ func (t topicHooks) FindIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 	// The asking partition comes first, since this node leads it.
 	for next := asker; ; next = unasked[0] {
 		request := leaderRequest{Op: opFindIDs, Partitions: partitions, IDs: idSearch{asker, unasked}, frames: q}
-		// While a partition has no leader, each publish would otherwise hold up its connection for the whole timeout.
-		request.once = t.idsUnanswered.Load()
 		reply, err := t.broker.catalog.call(ctx, t.Topic, next, &request)
 		if err != nil {
-			t.idsUnanswered.Store(true)
-			return all, t.cannotFindIDs(err)
+			failed = &failedSearch{time.Now(), t.cannotFindIDs(err)}
+			t.failedSearch.Store(failed)
+			return all, failed.err
 		}
 		all.Add(reply.IDs.Answer)
 		unasked = reply.IDs.Unasked
 		if len(unasked) == 0 {
-			t.idsUnanswered.Store(false)
+			t.failedSearch.Store(nil)
 			return all, nil
 		}
 	}
@@ -75,11 +88,13 @@ func (t *Topic) cannotFindIDs(cause error) error {
 		Hint:   "nothing was stored; restore that partition, or accept duplicates by setting id_window=0"}
 }
 
-// findIDs answers a search for partition n, and for the others that this node serves.
-func (t *Topic) findIDs(ctx context.Context, n uint32, r *leaderRequest) (reply idSearchReply, err error) {
+// answerIDs answers a search for partition n, and for the others that this node serves.
+func (t *Topic) answerIDs(ctx context.Context, n uint32, r *leaderRequest) (reply idSearchReply, err error) {
 	// Once this node knows of the growth, its publishes claim their IDs.
-	if err := (topicHooks{t}).AwaitPartitions(uint32(r.Partitions)); err != nil {
-		return reply, err
+	if len(t.Partitions()) < r.Partitions {
+		if err := t.broker.catalog.sync(ctx); err != nil {
+			return reply, err
+		}
 	}
 	search, q := r.IDs, ids.Query(r.frames)
 	var served []*Partition
@@ -95,7 +110,7 @@ func (t *Topic) findIDs(ctx context.Context, n uint32, r *leaderRequest) (reply 
 	var unconfirmed []*Partition
 	for _, p := range served {
 		isAsker := p.number == search.Asker
-		answer, confirmed, err := p.FindIDs(q, isAsker)
+		answer, confirmed, err := p.AnswerIDs(q, isAsker)
 		if err != nil {
 			return reply, err
 		}

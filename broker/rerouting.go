@@ -17,6 +17,12 @@ import (
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
+	return t.CheckReroutingBy(t.broker.GrowsWithIDs(), changes)
+}
+
+// CheckReroutingBy is CheckRerouting for a change that another node makes. growsWithIDs is that node's GrowsWithIDs,
+// which can differ from this one's as an upgrade completes.
+func (t *Topic) CheckReroutingBy(growsWithIDs bool, changes protocol.TopicSettings) error {
 	// A request with an older revision changes nothing.
 	if t.outdates(changes) {
 		return nil
@@ -27,7 +33,7 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 		return nil
 	}
 	for _, p := range t.Partitions() {
-		if err := t.checkReroutingOf(p, &s); err != nil {
+		if err := t.checkReroutingOf(p, &s, growsWithIDs); err != nil {
 			return err
 		}
 	}
@@ -35,14 +41,14 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 }
 
 // checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.
-func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
+func (t *Topic) checkReroutingOf(p *Partition, s *Settings, growsWithIDs bool) error {
 	unavailable := p.PartLog().Unavailable()
 	switch {
 	case unavailable == nil:
 		if err := p.CheckMovingKeys(s); err != nil {
 			return err
 		}
-		if s.KeyHash == t.Settings().KeyHash && t.findsIDsAfterGrowth() {
+		if s.KeyHash == t.Settings().KeyHash && growsWithIDs {
 			return nil
 		}
 		return p.CheckRerouting(s.IDWindow)
@@ -59,8 +65,8 @@ func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
 	return nil
 }
 
-// findsIDsAfterGrowth reports whether the partitions ask each other for message IDs after the topic has gained some.
-func (t *Topic) findsIDsAfterGrowth() bool { return t.broker.Level() >= meta.LevelGrowthWithIDs }
+// GrowsWithIDs reports whether this node records when it adds partitions, so that they ask each other for message IDs.
+func (b *Broker) GrowsWithIDs() bool { return b.Level() >= meta.LevelGrowthWithIDs }
 
 // dependsOnKeys reports whether the topic, with the settings s, needs all messages of a key in one partition.
 func (t *Topic) dependsOnKeys(s *Settings) bool {

@@ -125,6 +125,7 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 	if err != nil {
 		return err
 	}
+	settings.GrownAt = mt.GrownAt
 	if err := b.admitTopic(mt.Name, &settings, forClients); err != nil {
 		return err
 	}
@@ -195,6 +196,9 @@ func (m *clusterNode) seedTopic(ctx context.Context, s *stagedTopic) error {
 // has copied its logs. It then waits until the partitions have leaders that know the topic's queues.
 func (m *clusterNode) restoreTopic(ctx context.Context, s *stagedTopic) error {
 	live, rest := m.live.Load(), *s.topic
+	if !m.GrowsWithIDs() {
+		rest.GrownAt = 0
+	}
 	c := meta.CreateTopic{Name: s.Name, ID: s.ID, Settings: rest.Settings, Placement: rest.Partitions, Restored: &rest, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
 	rest.Settings, rest.Partitions = nil, nil
 	if err := m.propose(ctx, s.Name, meta.Command{CreateTopic: &c}); err != nil {

@@ -37,7 +37,7 @@ type Topic struct {
 
 	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
 
-	idsUnanswered atomic.Bool // the last search for message IDs in all partitions has failed
+	failedSearch atomic.Pointer[failedSearch] // the last search for message IDs in all partitions; nil = it succeeded
 
 	subs   subscriptions
 	labels atomic.Pointer[settingrules.LabelTable] // published under the broker's admin lock

@@ -84,7 +84,7 @@ type Message struct {
 	// gets the first message's position and Ack.Duplicate. The same ID with another key, value or headers fails
 	// with an *IDConflictError; tracing headers may differ. So does the ID of a cancelled message; see
 	// Client.CancelAndFreeID. Each partition has its own IDs: a message whose Key or Partition leads to another
-	// partition is stored there. Readers get the ID from Record.MessageID.
+	// partition is stored there. Adding partitions causes no duplicates. Readers get the ID from Record.MessageID.
 	ID string
 }
 

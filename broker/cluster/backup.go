@@ -236,6 +236,7 @@ func metadataFiles(topics []*meta.Topic, access []byte) (files []storage.ImageFi
 		if file.Settings, err = topicdir.SettingsOf(t.Settings, nil); err != nil {
 			return nil, err
 		}
+		file.Settings.GrownAt = t.GrownAt
 		if err := file.Save(scratch, "."); err != nil {
 			return nil, err
 		}

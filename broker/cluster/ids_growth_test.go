@@ -141,3 +141,32 @@ func TestIDsWaitForAPartitionThatMayRememberThemOnlyWithinTheWindow(t *testing.T
 		require.NoError(t, err)
 	})
 }
+
+// The runs of one request search at the same time, also for the same ID.
+func TestRepeatsWithinOneRequestAreStoredOnceAfterGrowth(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := startGrown(t)
+		c.Transfer("t", 1, c.Nodes[0])
+		next := uint32(0)
+		alternate := client.KeyHash(func([]byte) uint32 {
+			next++
+			return next % 2
+		})
+		p, err := c.Nodes[0].Client().NewProducer(alternate, client.Linger(time.Second))
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), keyedWithID("opens"))
+		require.NoError(t, err)
+		var acks []client.Ack
+		for range 4 {
+			require.NoError(t, p.Async(keyedWithID("same"), func(ack client.Ack, err error) {
+				assert.NoError(t, err)
+				acks = append(acks, ack)
+			}))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		require.Len(t, acks, 4)
+		for _, ack := range acks {
+			require.Equal(t, acks[0].String(), ack.String())
+		}
+	})
+}

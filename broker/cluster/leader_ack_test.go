@@ -318,14 +318,16 @@ func TestAProducerLearnsOfALostMessageWithAnID(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		createOn(t, c, c.Nodes[0], leaderAck)
 		p := producerOf(t, c.Client())
-		sendOne(t, p, "0")
+		_, err := p.Send(t.Context(), client.Message{Topic: "t", ID: "first", Value: []byte("0")}) // it waits for the metadata
+		require.NoError(t, err)
+		sendOne(t, p, "1")
 		synctest.Wait()
 		c.Nodes[0].Isolate()
-		_, err := p.Send(t.Context(), client.Message{Topic: "t", ID: "x", Value: []byte("lost")})
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", ID: "x", Value: []byte("lost")})
 		require.NoError(t, err)
 		c.Nodes[0].Kill()
-		sendOne(t, p, "1")
-		require.Equal(t, numbers(0, 2), read(t, c.Client(), "t"))
+		sendOne(t, p, "2")
+		require.Equal(t, numbers(0, 3), read(t, c.Client(), "t"))
 		require.ErrorIs(t, p.Close(t.Context()), protocol.LostSuffix)
 	})
 }

@@ -44,7 +44,12 @@ func (p *Core) StageOnce(entries []storage.Entry, sync bool, receipts []Receipt)
 // readers do not see, and is published when it is due. The index of that record is the frame's ticket, and e.Base is
 // set to the first ticket.
 func (p *Core) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
-	b := publication{part: p, kind: appender.Delayed, sync: sync, violations: p.schema.CheckPublished(e.Run.Bytes)}
+	return publication{part: p, sync: sync}.schedule(e)
+}
+
+// schedule is publish for a run of delayed messages.
+func (b publication) schedule(e *storage.Entry) Receipt {
+	b.kind, b.violations = appender.Delayed, b.part.schema.CheckPublished(e.Run.Bytes)
 	entries := [1]storage.Entry{*e}
 	receipts := b.store(entries[:], make([]Receipt, 0, 1))
 	e.Base = entries[0].Base

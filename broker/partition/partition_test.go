@@ -2,6 +2,7 @@ package partition
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"log/slog"
@@ -47,7 +48,7 @@ func (*plainTopic) HasSubscriptions() bool             { return false }
 func (*plainTopic) Schema() *schema.Schema             { return nil }
 func (*plainTopic) SubscriptionUsed(uint32)            {}
 func (*plainTopic) SubscriptionName(uint32) string     { return "q" }
-func (*plainTopic) AwaitPartitions(uint32) error       { return nil }
+func (*plainTopic) CatchUp(context.Context) error      { return nil }
 func (t *plainTopic) Settings() *catalog.Settings      { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.

@@ -76,11 +76,14 @@ func countWithoutIDs(entries []storage.Entry) (n int) {
 // new messages, and the append. It handles as many runs as can share one append, at least one, and adds a receipt for
 // each. The caller passes the remaining runs again.
 func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Receipt {
-	if ids.InRun(&entries[0].Run) {
+	err := b.check(&entries[0].Run)
+	if err == nil && b.ids == nil && ids.InRun(&entries[0].Run) {
 		b.ids = ids.NewRun()
 		defer b.ids.Release()
+		if err = b.ids.Read(&entries[0].Run, &b.part.partLog.Scope, &b.part.sharedIDs); err != nil {
+			err = b.part.partLog.At(err)
+		}
 	}
-	err := b.check(&entries[0].Run)
 	if err == nil {
 		entries, err = b.lock(entries)
 	}
@@ -143,23 +146,14 @@ func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 	return end, err
 }
 
-// check refuses a run for the reasons that need no lock: an unavailable partition, an invalid delay or invalid message
-// IDs.
+// check refuses a run for the reasons that need no lock: an unavailable partition or an invalid delay.
 func (b *publication) check(first *protocol.Run) error {
 	p := b.part
 	if err := p.partLog.Unavailable(); err != nil {
 		return err
 	}
 	if b.kind == appender.Delayed {
-		if err := delays.Check(*first, p.rt.Now()); err != nil {
-			return err
-		}
-	}
-	if b.ids == nil {
-		return nil
-	}
-	if err := b.ids.Read(first, &p.partLog.Scope, &p.sharedIDs); err != nil {
-		return p.partLog.At(err)
+		return delays.Check(*first, p.rt.Now())
 	}
 	return nil
 }

@@ -84,10 +84,10 @@ type Topic interface {
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
 	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
-	// FindIDs calls Core.FindIDs and Core.ConfirmIDs on every partition of this topic, for a publish to the partition asker.
-	FindIDs(asker uint32, q ids.Query) (ids.Answer, error)
-	// AwaitPartitions lets this node catch up with a client that has seen n partitions.
-	AwaitPartitions(n uint32) error
+	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on every partition of this topic, for a publish to the partition asker.
+	AskForIDs(asker uint32, q ids.Query) (ids.Answer, error)
+	// CatchUp brings this node's copy of the cluster's metadata up to date.
+	CatchUp(ctx context.Context) error
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
 	// KeepsBacklog reports whether a subscription has the label settingrules.KeepsBacklog. It takes no lock.

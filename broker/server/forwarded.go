@@ -269,7 +269,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		if err := changes.Decode(e.Args); err != nil || len(led) == 0 {
 			return result, err
 		}
-		if err := led[0].Topic().CheckRerouting(changes); err != nil {
+		if err := led[0].Topic().CheckReroutingBy(e.Flags&forward.AlterGrowsWithIDs != 0, changes); err != nil {
 			return result, err
 		}
 		return result, forward.Concurrently(led, confirm) // a former leader lacks the newest IDs

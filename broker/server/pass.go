@@ -43,7 +43,8 @@ type pass struct {
 type runBatch struct {
 	part     *broker.Partition
 	entries  []storage.Entry
-	sync     bool // at least one run must become durable
+	searches []*partition.IDSearch // one per entry, nil if it needs none
+	sync     bool                  // at least one run must become durable
 	growth   storage.Growth
 	prepares bool // it is in pass.preparations
 
@@ -82,6 +83,7 @@ func (p *pass) add(c *conn) {
 		p.room -= cap(b.entries)
 		b.entries = append(b.entries, storage.Entry{Run: r.run})
 		p.room += cap(b.entries)
+		b.searches = append(b.searches, b.part.StartIDSearch(&r.run))
 		b.growth.Bytes += int64(len(r.run.Bytes))
 		b.growth.Records += r.run.Records
 		b.sync = b.sync || r.level >= protocol.LevelDurable
@@ -124,8 +126,9 @@ func (p *pass) batchOf(part *broker.Partition) *runBatch {
 func (p *pass) reset() {
 	for _, b := range p.batches {
 		clear(b.entries)
+		clear(b.searches)
 		clear(b.outcomes)
-		*b = runBatch{entries: b.entries[:0], outcomes: b.outcomes[:0], lock: b.lock}
+		*b = runBatch{entries: b.entries[:0], searches: b.searches[:0], outcomes: b.outcomes[:0], lock: b.lock}
 	}
 	clear(p.conns)
 	clear(p.index)
@@ -166,13 +169,13 @@ func (p *pass) appendBatch(b *runBatch) {
 }
 
 // appendNext appends as many of the batch's remaining entries as can share one call. A delayed run is scheduled alone,
-// a redriven run is appended alone, and the merged runs of several connections stop at maxMerged.
+// a redriven run or one with a search is appended alone, and the merged runs of several connections stop at maxMerged.
 func (p *pass) appendNext(b *runBatch) {
-	rest := b.entries[len(b.outcomes):]
+	rest, searches := b.entries[len(b.outcomes):], b.searches[len(b.outcomes):]
 	// Runs of different connections can be merged only in a pass with several connections and batches.
 	merged := len(p.conns) > 1 && len(p.batches) > 1
 	n, size := 0, 0
-	for ; n < len(rest) && !delayed(&rest[n].Run); n++ {
+	for ; n < len(rest) && !delayed(&rest[n].Run) && searches[n] == nil; n++ {
 		size += len(rest[n].Run.Bytes)
 		if n > 0 && (merged && size > maxMerged || redriven(&rest[0].Run) || redriven(&rest[n].Run)) {
 			break
@@ -182,6 +185,8 @@ func (p *pass) appendNext(b *runBatch) {
 	sync := b.sync && !p.flushes
 	// moved tells write to wake the partition's consumers, for whom a delayed run has nothing yet.
 	switch {
+	case searches[0] != nil:
+		b.outcomes, b.moved = append(b.outcomes, b.part.AppendSearched(searches[0], rest[:1], sync, p.staged())), true
 	case n == 0:
 		b.outcomes = append(b.outcomes, b.part.ScheduleOnce(&rest[0], sync))
 	case p.staged():

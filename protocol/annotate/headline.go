@@ -45,7 +45,10 @@ func Headline(frame []byte) string {
 		add("handle %d sequence %d %s, %d bytes follow", h.Handle(), h.Offset(), h.Level(), h.RunBytes())
 	case protocol.MagicAck:
 		add("handle %d %s", h.Handle(), h.AckStatus().Name())
-		if status = h.AckStatus(); status == protocol.OK {
+		status = h.AckStatus()
+		if status == protocol.OK && h.AckFlags()&protocol.AckElsewhere != 0 {
+			add("in another partition, records %d %s", h.RecordCount(), h.Level())
+		} else if status == protocol.OK {
 			add("offset %d records %d %s", h.Offset(), h.RecordCount(), h.Level())
 		}
 	case protocol.MagicDeliver:

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -25,6 +26,9 @@ const (
 	settleTime = switchTime + 30*time.Second
 )
 
+// GrowthTime returns the time to store for a change that adds partitions now.
+func GrowthTime(clock clusterapi.Clock) int64 { return max(clock.Latest(), clock.Reference()) }
+
 // sinceGrowth returns the least and the most time that can have passed since the topic last gained partitions. They
 // differ if the clock was set. grown is false if the topic never did.
 func sinceGrowth(in *env.Scope) (least, most time.Duration, grown bool) {
@@ -32,10 +36,7 @@ func sinceGrowth(in *env.Scope) (least, most time.Duration, grown bool) {
 	if at == 0 {
 		return 0, 0, false
 	}
-	if clock.Unconfirmed() {
-		return 0, switchTime, true
-	}
-	return env.Age(at, min(clock.Now(), clock.Reference())), env.Age(at, max(clock.Latest(), clock.Reference())), true
+	return env.Age(at, min(clock.Now(), clock.Reference())), env.Age(at, GrowthTime(clock)), true
 }
 
 // MayBeElsewhere reports whether the topic's partitions may remember IDs that now belong to another one.
@@ -119,26 +120,26 @@ func (m *Window) Find(q Query) (found []Original) {
 
 // claims are the IDs that the publishes of a partition are asking about, or are about to append.
 type claims struct {
-	mu   sync.Mutex
-	runs map[idtable.ID]int // how many probes claim each ID
+	mu     sync.Mutex
+	probes map[idtable.ID]int // how many claim each ID
 }
 
 // change adds n to the claims of the IDs of q.
 func (c *claims) change(q Query, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.runs == nil {
-		c.runs = map[idtable.ID]int{}
+	if c.probes == nil {
+		c.probes = map[idtable.ID]int{}
 	}
 	for _, probe := range idtable.Probes(q) {
 		id := probe.ID()
-		c.runs[id] += n
-		if c.runs[id] == 0 {
-			delete(c.runs, id)
+		c.probes[id] += n
+		if c.probes[id] == 0 {
+			delete(c.probes, id)
 		}
 	}
-	if len(c.runs) == 0 {
-		c.runs = nil // a map keeps its memory
+	if len(c.probes) == 0 {
+		c.probes = nil // a map keeps its memory
 	}
 }
 
@@ -148,17 +149,17 @@ func (s *Shared) Claimed(q Query) bool {
 	s.claims.mu.Lock()
 	defer s.claims.mu.Unlock()
 	for _, probe := range idtable.Probes(q) {
-		if s.claims.runs[probe.ID()] > 0 {
+		if s.claims.probes[probe.ID()] > 0 {
 			return true
 		}
 	}
 	return false
 }
 
-// FindElsewhere notes which messages of the run have their originals in another partition than here. ask returns the
+// ClaimAndAsk notes which messages of the run have their originals in another partition than here. ask returns the
 // answer of all partitions of the topic. It reports false if another partition is about to store one of the IDs, and
 // the caller then tries again. Otherwise the IDs stay claimed until Release.
-func (r *Run) FindElsewhere(here uint32, shared *Shared, ask func(Query) (Answer, error)) (done bool, err error) {
+func (r *Run) ClaimAndAsk(here uint32, shared *Shared, ask func(Query) (Answer, error)) (done bool, err error) {
 	r.releaseClaims()
 	r.claimedIn = shared
 	for first := 0; first < len(r.records); first += maxProbes {

@@ -39,7 +39,10 @@ type Run struct {
 	// The numbers of partitions among which the producer chose for its frames; 0 = all frames name their partition.
 	fewestPartitions, mostPartitions uint32
 
-	claimed   []Query // see FindElsewhere
+	// Searched is how many partitions the topic had when the run's originals were looked for in them; 0 = not yet.
+	Searched int
+
+	claimed   []Query // see ClaimAndAsk
 	claimedIn *Shared
 }
 
@@ -50,7 +53,7 @@ var idRuns = sync.Pool{New: func() any { return new(Run) }}
 
 // hash computes the fingerprint of each message in a run, and collects them in r.records.
 func (r *Run) hash(run []byte, withHeaders bool) {
-	r.fewestPartitions, r.mostPartitions = 0, 0
+	r.fewestPartitions, r.mostPartitions, r.Searched = 0, 0, 0
 	for len(run) > 0 {
 		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
 		run = run[len(f):]

@@ -40,6 +40,8 @@ type Shared struct {
 	// ConfirmedGrowth is the topic's GrownAt once the leadership was confirmed after Settled. The table then has every ID
 	// that another partition can ask for.
 	ConfirmedGrowth atomic.Int64
+	// CaughtUp is set once this leader has tried to learn how many partitions the topic has.
+	CaughtUp atomic.Bool
 }
 
 // comparesHeaders reports whether new IDs are remembered with the headers of their messages. The level never falls, and
@@ -92,7 +94,7 @@ func (m *Window) Offer(r *Run, delayed bool) error {
 		return nil
 	}
 	if r.offerTo(&m.Table, delayed, s.IDLimit()) {
-		err := m.Memory.Admit(budget.IDs, int64(r.fresh)*IDMemory)
+		err := m.Memory.Admit(budget.IDs, m.neededFor(r.fresh))
 		if err != nil {
 			m.Table.Rollback()
 		}
@@ -107,6 +109,18 @@ func (m *Window) Offer(r *Run, delayed bool) error {
 	}
 	return &protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
 		Actual: uint64(max(s.MaxIDs, m.Table.Len())) + 1, Limit: uint64(s.MaxIDs), Setting: "max_ids", Hint: hint}
+}
+
+// largeTable is the size in bytes from which a table leaves room for the topic's other state.
+const largeTable = 32 << 20
+
+// neededFor returns the room that the budget must have to admit new IDs. A large table leaves a quarter of its further
+// size free, or a fast publisher would suspend the priorities and the rules for keys of the topic's queues.
+func (m *Window) neededFor(ids int) int64 {
+	if ids == 0 {
+		return 0
+	}
+	return int64(ids)*IDMemory + max(0, m.Table.Bytes()-largeTable)/4
 }
 
 // Commit makes the IDs that Offer has entered final, now that their messages were appended at base. It returns the

@@ -10,6 +10,9 @@ import (
 // reroutingTimeout bounds the wait for the leaders' answers about keys and message IDs.
 const reroutingTimeout = 2 * Patience
 
+// AlterGrowsWithIDs in the flags of a TOPIC_ALTER between nodes passes on the sender's Options.GrowsWithIDs.
+const AlterGrowsWithIDs uint16 = 1
+
 // topicAlter executes TOPIC_ALTER. More partitions or another key_hash send keys and message IDs to other partitions,
 // so it first asks the leaders whether that does harm. It cannot if the change sets id_window to 0, and nothing in the topic
 // depends on keys.
@@ -40,7 +43,10 @@ func (q *request) topicAlter() (Result, error) {
 func (q request) checkRerouting(t Topic, dependsOnKeys bool) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
-	q.ctx = ctx
+	q.ctx, q.Flags = ctx, 0
+	if q.options.GrowsWithIDs != nil && q.options.GrowsWithIDs() {
+		q.Flags = AlterGrowsWithIDs
+	}
 	err := Policy(q.cluster).Retry(ctx, leadercall.ReadOnly, func() error {
 		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
 			_, err := q.ask(node, t, led, q.Args)

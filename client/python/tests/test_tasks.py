@@ -161,8 +161,10 @@ def test_topic_settings(millrace_client: Client, caplog: pytest.LogCaptureFixtur
     deploy(partitions=3, retention="1d").task(abs).enqueue(1)
     assert topic() == ("3", "7d")
     deploy(partitions=3, retention="1d")._queues.prepare("default")
-    deploy(partitions=4, retention="2d")._queues.prepare("default")  # the topic remembers IDs
-    assert topic() == ("3", "2d") and "keeps its 3 partitions" in caplog.text
+    deploy(partitions=4, retention="1d")._queues.prepare("default")
+    assert topic() == ("4", "1d")
+    deploy(partitions=3, retention="2d")._queues.prepare("default")
+    assert topic() == ("4", "2d") and "keeps its 4 partitions" in caplog.text
     with pytest.raises(millrace.MillraceError, match="partitons"):
         deploy(partitons=3).task(abs).enqueue(1)
 

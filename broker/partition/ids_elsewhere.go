@@ -1,0 +1,170 @@
+package partition
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/partition/ids"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file has both sides of the search for message IDs in a topic that has gained partitions. Package ids has the rules.
+
+// IDSearch is a search for the originals of one run in the topic's other partitions. A connection starts the searches
+// of all its runs before it appends the first, so that their round trips overlap.
+type IDSearch struct {
+	run  *ids.Run
+	done chan struct{}
+	err  error // set before done is closed
+}
+
+// AsksOthers reports whether the publish of a run may have to wait for the topic's other partitions.
+func (p *Core) AsksOthers(run *protocol.Run) bool {
+	return ids.InRun(run) && ids.MayBeElsewhere(&p.partLog.Scope)
+}
+
+// StartIDSearch starts the search for a run, or returns nil if it needs none. The caller must pass a search to
+// AppendSearched.
+func (p *Core) StartIDSearch(run *protocol.Run) *IDSearch {
+	if !p.AsksOthers(run) || p.partLog.Unavailable() != nil {
+		return nil
+	}
+	s := &IDSearch{run: ids.NewRun(), done: make(chan struct{})}
+	s.err = s.run.Read(run, &p.partLog.Scope, &p.sharedIDs)
+	go func() {
+		defer close(s.done)
+		if s.err == nil {
+			s.err = p.searchElsewhere(s.run)
+		}
+	}()
+	return s
+}
+
+// AppendSearched waits for a search, and then is ScheduleOnce, StageOnce or AppendOnce for its run, which is the only entry.
+func (p *Core) AppendSearched(s *IDSearch, entry []storage.Entry, sync, staged bool) Receipt {
+	<-s.done
+	defer s.run.Release()
+	if s.err != nil {
+		return Receipt{Err: p.partLog.At(s.err)}
+	}
+	b := publication{part: p, sync: sync, ids: s.run}
+	if entry[0].Run.Flags&protocol.FlagDeliverAt != 0 {
+		return b.schedule(&entry[0])
+	}
+	b.staged = staged
+	return b.publish(entry, nil)[0]
+}
+
+// openStateForRun locks the state for a publish with IDs. If the topic has gained partitions, it first finds the
+// messages that another partition has stored.
+func (p *Core) openStateForRun(r *ids.Run) (*state, error) {
+	for {
+		if r.Searched != p.topic.Settings().Partitions {
+			if err := p.searchElsewhere(r); err != nil {
+				return nil, p.partLog.At(err)
+			}
+		}
+		st, err := p.openStateForIDs()
+		if err != nil || r.Searched == p.topic.Settings().Partitions {
+			return st, err
+		}
+		st.Unlock() // a new partition may have been told meanwhile that this one lacks the IDs
+	}
+}
+
+// Two partitions that get copies of a message at once can both give way. Each then waits for a random time, whose
+// limit doubles with every attempt, from firstClaimPause to lastClaimPause.
+const (
+	firstClaimPause = 2 * time.Millisecond
+	lastClaimPause  = 256 * time.Millisecond
+)
+
+var errIDsClaimed = &protocol.Error{Code: protocol.NoQuorum, Hint: "nothing was stored; send it again",
+	Detail: "another partition is still storing a message with one of these IDs"}
+
+// searchElsewhere checks the routing of a run, and notes its originals in other partitions while there can be any.
+func (p *Core) searchElsewhere(r *ids.Run) error {
+	if err := p.learnOfGrowth(r); err != nil {
+		return err
+	}
+	scope := &p.partLog.Scope
+	r.Searched = p.topic.Settings().Partitions
+	if err := r.CheckRouting(scope); err != nil {
+		return err
+	}
+	if !r.Routed() || !ids.MayBeElsewhere(scope) {
+		return nil
+	}
+	ask := func(q ids.Query) (ids.Answer, error) { return p.topic.AskForIDs(scope.Number, q) }
+	for pause := firstClaimPause; pause <= lastClaimPause; pause *= 2 {
+		if done, err := r.ClaimAndAsk(scope.Number, &p.sharedIDs, ask); done || err != nil {
+			return err
+		}
+		time.Sleep(rand.N(pause))
+	}
+	return errIDsClaimed
+}
+
+// catchUpPatience bounds the wait for the cluster's metadata before a publish with IDs.
+const catchUpPatience = time.Second
+
+// learnOfGrowth brings this node's metadata up to date if the producer of a run, or an earlier leader of the partition,
+// may have known of more partitions.
+func (p *Core) learnOfGrowth(r *ids.Run) error {
+	producerKnowsMore := int(r.MostPartitions()) > p.topic.Settings().Partitions
+	firstOfTerm := r.Routed() && !p.sharedIDs.CaughtUp.Load()
+	if !producerKnowsMore && !firstOfTerm {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), catchUpPatience)
+	defer cancel()
+	err := p.topic.CatchUp(ctx)
+	p.sharedIDs.CaughtUp.Store(true)
+	if err != nil && producerKnowsMore {
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: "the partition's leader has not yet learned of the topic's new partitions",
+			Hint: "nothing was stored; send it again"}
+	}
+	return nil // partitions accept messages while the metadata has no quorum
+}
+
+// AnswerIDs answers a partition that is about to store messages with IDs, which is this one if isAsker. Unless the
+// answer is confirmed, it holds only after ConfirmIDs.
+func (p *Core) AnswerIDs(q ids.Query, isAsker bool) (answer ids.Answer, confirmed bool, err error) {
+	if err := p.partLog.Unavailable(); err != nil {
+		return answer, false, err
+	}
+	hasAllMisplaced := p.sharedIDs.ConfirmedGrowth.Load() == p.topic.Settings().GrownAt
+	answer.Claimed = !isAsker && p.sharedIDs.Claimed(q)
+	st, err := p.openStateForIDs()
+	if err != nil {
+		return answer, false, err
+	}
+	defer st.Unlock()
+	answer.Originals = st.ids.Find(q)
+	surelyAbsent := hasAllMisplaced && len(answer.Originals) == 0
+	// The asker's own append confirms its leadership and its originals.
+	return answer, isAsker || surelyAbsent, nil
+}
+
+// ConfirmIDs returns once an answer of AnswerIDs is safe to act on: no later leader can have stored one of the IDs, and
+// the originals are committed, if it found any.
+func (p *Core) ConfirmIDs(ctx context.Context, found bool) error {
+	grownAt := p.topic.Settings().GrownAt
+	settled := ids.Settled(&p.partLog.Scope)
+	// The asker may itself have staged frames here, which it would write only after this answer.
+	if err := p.WriteStaged(); err != nil {
+		return err
+	}
+	var err error
+	if found {
+		err = p.partLog.Flush(ctx)
+	} else {
+		_, err = p.partLog.ReadBarrier(ctx)
+	}
+	if err == nil && settled {
+		p.sharedIDs.ConfirmedGrowth.Store(grownAt)
+	}
+	return err
+}
