@@ -235,6 +235,9 @@ func (s *server) useBuild(programs string) {
 	}
 }
 
+// oneProcessArgs start a standalone broker with a gateway. As in deploy/, the gateway gets only addresses.
+var oneProcessArgs = []string{"server", "--data-dir", "data", "--listen", anyPort, "--http", "off", "--kafka", anyPort}
+
 // startOneProcess starts a standalone broker or a secure cluster, with a gateway in each process.
 func (r *run) startOneProcess(ctx context.Context, w workload, programs string) (*server, error) {
 	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
@@ -245,7 +248,7 @@ func (r *run) startOneProcess(ctx context.Context, w workload, programs string) 
 		if w.nodes != 1 || w.tls {
 			return errors.New("this side is a secure cluster, or has one node and no TLS")
 		}
-		p, err := s.serve(ctx, "millrace-gateway", "server", "--data-dir", "data", "--listen", anyPort, "--http", "off", "--kafka", anyPort)
+		p, err := s.serve(ctx, "millrace-gateway", oneProcessArgs...)
 		if err != nil {
 			return err
 		}

@@ -16,6 +16,25 @@ import (
 // user is the name with which clients log in.
 const user = "admin"
 
+// secureCluster has the addresses of each node, and their common certificate and key.
+type secureCluster struct {
+	clients, peers []string
+	gateways       []string // nil = the nodes have none
+	cert           string
+}
+
+// nodeArgs returns the arguments of a node. As in deploy/, its gateway gets only addresses.
+func (c secureCluster) nodeArgs(i int) []string {
+	args := []string{"server", "--data-dir", "data", "--auth", "on", "--http", "off",
+		"--listen", c.clients[i], "--peer", c.peers[i], "--join", strings.Join(c.peers, ","),
+		"--tls.cert", c.cert, "--tls.key", c.cert, "--cluster.tls_ca", c.cert, "--cluster.tls_names", "127.0.0.1"}
+	if c.gateways == nil {
+		return args
+	}
+	return append(args, "--kafka", c.gateways[i], "--kafka-advertise", c.gateways[i],
+		"--kafka-gateways", strings.Join(c.gateways, ","))
+}
+
 // startSecureCluster starts nodes that have TLS on every link and require a login. With embedded, each has a gateway
 // in its process.
 func (r *run) startSecureCluster(ctx context.Context, s *server, nodes int, embedded bool) error {
@@ -26,27 +45,22 @@ func (r *run) startSecureCluster(ctx context.Context, s *server, nodes int, embe
 	if err != nil {
 		return err
 	}
-	clients, peers, gateways := addrs[:nodes], addrs[nodes:2*nodes], addrs[2*nodes:]
-	cert := r.cert.file
+	c := secureCluster{clients: addrs[:nodes], peers: addrs[nodes : 2*nodes], cert: r.cert.file}
+	program := "millrace"
+	if embedded {
+		program = "millrace-gateway"
+		c.gateways = addrs[2*nodes:]
+		s.kafkaTLS = endpoint{addr: c.gateways[nodes-1], tls: r.cert.client, password: r.password}
+	}
 	for i := range nodes {
-		program := "millrace"
-		args := []string{"server", "--data-dir", "data", "--auth", "on", "--http", "off",
-			"--listen", clients[i], "--peer", peers[i], "--join", strings.Join(peers, ","),
-			"--tls.cert", cert, "--tls.key", cert, "--cluster.tls_ca", cert, "--cluster.tls_names", "127.0.0.1"}
-		if embedded {
-			program = "millrace-gateway"
-			args = append(args, "--kafka", gateways[i], "--kafka-advertise", gateways[i], "--kafka-gateways", strings.Join(gateways, ","),
-				"--nodes-ca", cert, "--listen-cert", cert, "--listen-key", cert)
-			s.kafkaTLS = endpoint{addr: gateways[i], tls: r.cert.client, password: r.password}
-		}
-		pid, err := s.launch(fmt.Sprint("node", i), filepath.Join(s.programs, program), args...)
+		pid, err := s.launch(fmt.Sprint("node", i), filepath.Join(s.programs, program), c.nodeArgs(i)...)
 		if err != nil {
 			return err
 		}
 		s.brokers = append(s.brokers, pid)
 	}
-	s.native = endpoint{addr: strings.Join(clients, ","), tls: r.cert.client, password: r.password}
-	return s.awaitNodes(ctx, clients)
+	s.native = endpoint{addr: strings.Join(c.clients, ","), tls: r.cert.client, password: r.password}
+	return s.awaitNodes(ctx, c.clients)
 }
 
 // initCluster prepares the data directory of the first node.
