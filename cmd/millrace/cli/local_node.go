@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/config"
@@ -35,7 +36,8 @@ func (c *Call) useLocalNode(ctx context.Context) {
 		return
 	}
 	// If another broker has the default address, such as that of millrace dev, the command is meant for that one.
-	if addr != c.Addr && connected(netutil.Dialer{}.DialContext(ctx, "tcp", c.Addr)) {
+	defaultMayBeOther := addr != c.Addr && connected(netutil.Dialer{}.DialContext(ctx, "tcp", c.Addr))
+	if defaultMayBeOther && !resolvesTo(ctx, addr, c.Addr) {
 		return
 	}
 	c.adminSocket = true
@@ -71,6 +73,17 @@ func (c *Call) localNode() (dir, addr string) {
 		host = "127.0.0.1"
 	}
 	return dir, net.JoinHostPort(host, port)
+}
+
+// resolvesTo reports whether a node that listens at addr has the IPv4 address and port of target. Like net.Listen, it
+// takes the first IPv4 address of a name.
+func resolvesTo(ctx context.Context, addr, target string) bool {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil || !strings.HasSuffix(target, ":"+port) {
+		return false
+	}
+	ips, err := net.DefaultResolver.LookupIP(ctx, "ip4", host)
+	return err == nil && net.JoinHostPort(ips[0].String(), port) == target
 }
 
 // connected reports whether a dial has succeeded, and closes its connection.

@@ -31,6 +31,10 @@ func TestAdminSocketIsUsedOnlyIfNothingElseIsMeant(t *testing.T) {
 	_, err = c.Dialer(t.Context(), "tcp", "mq2:7654")
 	require.ErrorContains(t, err, "reaches only this node")
 
+	// Of the names for loopback, only this one is in every hosts file. Its spelling makes the command look it up.
+	require.True(t, resolve("LocalHost:"+port, OriginDefault).UsesAdminSocket(), "a name for the default address")
+	require.False(t, resolve("127.0.0.2:"+port, OriginDefault).UsesAdminSocket(), "another address on loopback")
+
 	for _, origin := range []string{OriginFlag, OriginEnvironment, "context prod"} {
 		require.False(t, resolve(":"+port, origin).UsesAdminSocket(), origin)
 	}

@@ -198,13 +198,14 @@ func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[str
 	}
 	var cfg adminwire.ConfigReply
 	err := cl.Ask(ctx, protocol.OpConfig, "", &adminwire.Config{}, &cfg)
+	onThisMachine := b.c.UsesAdminSocket() || config.Loopback(b.c.Addr)
 	var keys []map[string]string
 	for _, k := range cfg.Keys {
 		keys = append(keys, map[string]string{"key": k.Name, "value": masked(k.Name, k.Value), "origin": k.Origin})
 		switch {
 		case k.Name == "listen.http" && b.o.http == "":
 			b.o.http = k.Value
-		case k.Name == "storage.data_dir" && b.o.dir == "" && config.Loopback(b.c.Addr):
+		case k.Name == "storage.data_dir" && b.o.dir == "" && onThisMachine:
 			b.o.dir = k.Value
 		}
 	}
