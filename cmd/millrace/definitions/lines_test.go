@@ -29,6 +29,15 @@ func TestAScheduleWithoutCronIsToldWhichLineItLacks(t *testing.T) {
 	require.Regexp(t, `:2 .*needs a line such as cron = `, got.stderr)
 }
 
+func TestAZoneAtTheEndOfAnExpressionReplacesThatOfTheSchedule(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standalone(t)
+		s.apply(cli.ExitOK, "[topic a]\n[schedule a s]\ncron = 0 9 * * * Europe/Berlin")
+		s.apply(cli.ExitOK, "[schedule a s]\ncron = 0 9 * * * Asia/Tokyo")
+		require.Regexp(t, `zone += Asia/Tokyo`, s.export())
+	})
+}
+
 func TestARuleMayBeQuotedAsAWhole(t *testing.T) {
 	rulesOf := func(value string) []access.Rule {
 		file := writeFile(t, "[user app]\nallow = "+value)

@@ -51,7 +51,7 @@ func (s *Set) readSchedule(sec *section, found *problems) {
 		found.add(sec.at, errors.New("a schedule needs a line such as cron = 0 9 * * MON"))
 		return
 	}
-	d.hasZone = sec.has(keyZone) || strings.Contains(d.cron.Expression, "=")
+	d.hasZone = sec.has(keyZone) || cron.NamesZone(d.cron.Expression)
 	spec := cronwire.Spec{Name: d.cron.Name, Expression: d.cron.Expression, Zone: d.cron.Zone, HasValue: true, Value: string(d.cron.Value)}
 	found.add(sec.placeOf(keyCron), plain(cron.Normalize(&spec)))
 	d.cron.Expression, d.cron.Zone = spec.Expression, spec.Zone

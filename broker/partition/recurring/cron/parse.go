@@ -23,7 +23,7 @@ var shorthands = map[string]string{
 }
 
 // Parse reads an expression in a time zone. The expression is five cron fields, a shorthand such as @daily, or @every
-// with a duration, and may begin with CRON_TZ= or TZ=. An empty zone is UTC.
+// with a duration. It may begin with CRON_TZ= or TZ=, or end with a zone. An empty zone is UTC.
 //
 // Errors: protocol.BadRequest, also for an expression that is ambiguous or never fires.
 func Parse(expression, zone string) (*Schedule, error) {
@@ -34,20 +34,58 @@ func Parse(expression, zone string) (*Schedule, error) {
 	return s, nil
 }
 
-// parseSchedule parses the words of an expression: an optional CRON_TZ=ZONE, and then five cron fields, a shorthand
-// such as @daily, or @every with an interval.
-func parseSchedule(words []string, zone string) (s *Schedule, err error) {
+// NamesZone reports whether a valid expression has a time zone in it.
+func NamesZone(expression string) bool {
+	_, zone, err := cutZones(strings.Fields(expression), "")
+	return err == nil && zone != ""
+}
+
+// cutZones removes CRON_TZ=ZONE from the start of an expression and a zone from its end, and returns the zone that
+// applies. All that are given, including zone, must agree.
+func cutZones(words []string, zone string) ([]string, string, error) {
+	var named []string
 	if len(words) > 0 {
-		if key, name, ok := strings.Cut(words[0], "="); ok && (strings.EqualFold(key, "CRON_TZ") || strings.EqualFold(key, "TZ")) {
+		key, name, ok := strings.Cut(words[0], "=")
+		if ok && (strings.EqualFold(key, "CRON_TZ") || strings.EqualFold(key, "TZ")) {
 			name = strings.Trim(name, `"'`)
 			if name == "" {
-				return nil, fmt.Errorf("%s= names no time zone", key)
+				return nil, "", fmt.Errorf("%s= names no time zone", key)
 			}
-			if zone != "" && zone != name {
-				return nil, fmt.Errorf("it names the time zone %q, but the zone is given as %q", name, zone)
-			}
-			words, zone = words[1:], name
+			words, named = words[1:], append(named, name)
 		}
+	}
+	if endsWithZone(words) {
+		last := len(words) - 1
+		words, named = words[:last], append(named, words[last])
+	}
+	for _, name := range named {
+		if zone != "" && zone != name {
+			return nil, "", fmt.Errorf("it names the time zone %q, but the zone is given as %q", name, zone)
+		}
+		zone = name
+	}
+	return words, zone, nil
+}
+
+// endsWithZone reports whether five fields or a shorthand are followed by a word that is meant as a time zone, valid or
+// not. The sixth field of an expression with seconds or years is a number or a day of the week.
+func endsWithZone(words []string) bool {
+	afterFields := len(words) == len(fields)+1 && words[0][0] != '@'
+	afterShorthand := len(words) == 2 && shorthands[strings.ToLower(words[0])] != ""
+	if !afterFields && !afterShorthand {
+		return false
+	}
+	start := zoneStart.FindString(words[len(words)-1])
+	_, err := weekdayField.value(strings.ToLower(start))
+	isWeekday := err == nil
+	return start != "" && !isWeekday
+}
+
+// parseSchedule parses the words of an expression: five cron fields, a shorthand such as @daily, or @every with an
+// interval. The schedule's expression has no zone, so that every release reads its stored form.
+func parseSchedule(words []string, zone string) (s *Schedule, err error) {
+	if words, zone, err = cutZones(words, zone); err != nil {
+		return nil, err
 	}
 	s = &Schedule{expression: strings.Join(words, " ")}
 	if s.zone, err = loadZone(zone); err != nil {

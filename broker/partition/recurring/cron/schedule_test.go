@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
@@ -58,6 +59,21 @@ func TestUpcomingTimes(t *testing.T) {
 	}
 }
 
+func TestZoneAtTheEndIsStoredApartFromTheExpression(t *testing.T) {
+	for expression, want := range map[string][2]string{
+		"0 9 * * MON America/New_York":       {"0 9 * * MON", "America/New_York"},
+		"0 9 * * * UTC":                      {"0 9 * * *", "UTC"},
+		"@daily Etc/GMT+5":                   {"@daily", "Etc/GMT+5"},
+		"TZ=Asia/Tokyo 0 9 * * * Asia/Tokyo": {"0 9 * * *", "Asia/Tokyo"},
+	} {
+		spec := cronwire.Spec{Name: "report", Expression: expression}
+		require.NoError(t, Normalize(&spec), expression)
+		require.Equal(t, want, [2]string{spec.Expression, spec.Zone})
+		require.True(t, NamesZone(expression), expression)
+		require.False(t, NamesZone(spec.Expression), expression)
+	}
+}
+
 func TestRareAndLastOccurrences(t *testing.T) {
 	s, err := Parse("0 0 29 2 *", "Europe/London")
 	require.NoError(t, err)
@@ -90,6 +106,15 @@ func TestRefusalsNameTheCause(t *testing.T) {
 		{"0 0 15W * *", "", "extensions"},
 		{"@reboot", "", "shorthands"},
 		{"@daily 3", "", "shorthands"},
+		{"0 0 12 * * MON-FRI", "", "seconds or years"},
+		{"0 0 12 * * L", "", "seconds or years"},
+		{"0 12 * * * 2027", "", "seconds or years"},
+		{"0 0 12 * * * Europe/Berlin", "", "seconds or years"},
+		{"0 12 * * * EST", "", "IANA"},
+		{"0 12 * * * +01:00", "", "IANA"},
+		{"0 12 * * * Europe/Bonn", "", "unknown time zone"},
+		{"0 12 * * * Asia/Tokyo", "Europe/Berlin", "but the zone is given"},
+		{"TZ=Europe/Berlin 0 12 * * * Asia/Tokyo", "", "but the zone is given"},
 		{"@every 10", "", "no unit"},
 		{"@every 500ms", "", "whole number of seconds"},
 		{"@every 400d", "", "366d"},

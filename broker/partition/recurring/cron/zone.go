@@ -12,6 +12,8 @@ import (
 var (
 	// zoneName matches Area/Location. It excludes Local, abbreviations, and files that only some hosts have.
 	zoneName = regexp.MustCompile(`^[A-Z][A-Za-z]*(/[A-Z][A-Za-z0-9_+-]*){1,2}$`)
+	// zoneStart matches the start of a name, an abbreviation or an offset, and of a weekday.
+	zoneStart = regexp.MustCompile(`^([A-Za-z]{2,}|[+-])`)
 	// zones caches the zones that exist, by name. The database bounds it.
 	zones sync.Map
 )
