@@ -45,7 +45,8 @@ type Config struct {
 // Storage holds the keys storage.*.
 type Storage struct {
 	DataDir             string
-	InMemory            int64 // 0 = the data is in DataDir
+	MountRecord         string // file, or "off"
+	InMemory            int64  // 0 = the data is in DataDir
 	WriteBehind         int64
 	WriteBehindInterval time.Duration
 	JournalBytes        int64 // 0 = no journal

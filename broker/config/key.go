@@ -115,6 +115,10 @@ var keys = slices.Concat([]Key{
 	{Name: "storage.data_dir", Flag: "data-dir", Kind: KindString, Default: "./data",
 		Doc:   "Directory of the logs. It is created if it does not exist; only one broker at a time can use it. A leading ~ and $VARIABLES are expanded.",
 		field: func(c *Config) any { return &c.Storage.DataDir }},
+	{Name: "storage.mount_record", Kind: KindString, Default: "off",
+		Doc: "File on another volume, in which the broker notes the mount point of storage.data_dir. " +
+			"It then refuses to start while nothing is mounted there. The systemd unit sets it. Linux only.",
+		field: func(c *Config) any { return &c.Storage.MountRecord }},
 	{Name: "storage.in_memory", Flag: "in-memory", Kind: KindSize, Default: "0", Min: MinInMemory, Max: tib, Zero: "use storage.data_dir", Unit: "bytes",
 		Doc:   "Keep all data in this much memory and write no file. Nothing survives a restart, and at this size the broker behaves as on a full disk. For a standalone broker only.",
 		field: func(c *Config) any { return &c.Storage.InMemory }},

@@ -9,7 +9,10 @@ import (
 )
 
 // pathKeys are the keys whose values name a file or directory.
-var pathKeys = []string{"storage.data_dir", "tls.cert", "tls.key", "tls.client_ca", "cluster.tls_cert", "cluster.tls_key"}
+var pathKeys = []string{
+	"storage.data_dir", "storage.mount_record",
+	"tls.cert", "tls.key", "tls.client_ca", "cluster.tls_cert", "cluster.tls_key",
+}
 
 // resolvePath expands the path of an entry. If the entry's literal text differs from the result and names something
 // that is in use, it keeps the literal text and returns a warning: the broker must not start empty beside its data.

@@ -29,6 +29,8 @@ func TestSystemdDropInRunsACluster(t *testing.T) {
 	for _, host := range []string{"mq1", "mq2", "mq3"} {
 		n := &container{name: host + ".example.com", hostname: host, user: owner(id, id), data: directory(t, id, id, 0o700)}
 		n.mounts = []mount{{source: files(t, id, 0o640, etc), target: "/etc/millrace"}, {source: n.data, target: "/var/lib/millrace", writable: true}}
+		record := mount{source: directory(t, id, id, 0o700), target: "/var/lib/millrace-mount", writable: true}
+		n.mounts = append(n.mounts, record)
 		for line := range strings.Lines(read(t, "../systemd/millrace.service") + read(t, "../systemd/cluster.conf")) {
 			switch setting, value, _ := strings.Cut(strings.TrimSpace(line), "="); setting {
 			case "ExecStart":

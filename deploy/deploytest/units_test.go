@@ -179,3 +179,34 @@ func TestGatewayDropInUnderSystemd(t *testing.T) {
 	m.run("rm /units/millrace.service.d/gateway.conf; systemctl daemon-reload; systemctl restart millrace; systemctl start millrace-gateway")
 	require.Equal(t, "first", m.run("kcat -C -e -q -b 127.0.0.1:9092 -t orders"))
 }
+
+func TestUnitDoesNotStartWithoutItsVolume(t *testing.T) {
+	t.Parallel()
+	const unmount = "systemctl stop millrace; umount /var/lib/millrace"
+	m := bootMachine(t)
+	m.run("mkdir /mnt /mnt/old /mnt/new; mount -t tmpfs old /mnt/old; mount -t tmpfs new /mnt/new")
+	requireRefusal := func() {
+		t.Helper()
+		m.run("if systemctl start millrace; then exit 1; fi")
+		m.await("journalctl -u millrace | grep 'not mounted: mount it, .* delete /var/lib/millrace-mount/record'")
+	}
+
+	// The package starts a broker, whose files then lie below the volume.
+	m.run("systemctl start millrace; systemctl stop millrace")
+	m.run("mount --bind /mnt/old /var/lib/millrace; systemctl start millrace; millrace produce orders first")
+	m.run("millrace backup /var/lib/millrace /root/all.tar")
+	m.run(unmount)
+	requireRefusal()
+	m.run("mount --bind /mnt/old /var/lib/millrace")
+	m.await("millrace consume orders --from start | grep first") // systemd has kept trying
+
+	// A new disk needs no further step, whether it is empty or restored.
+	m.run(unmount + "; mount --bind /mnt/new /var/lib/millrace; systemctl start millrace; systemctl stop millrace")
+	m.run("rm -r /var/lib/millrace/*; millrace restore /root/all.tar /var/lib/millrace")
+	m.run("chown -R millrace: /var/lib/millrace; systemctl start millrace")
+	require.Equal(t, "first", m.run("millrace consume orders --from start"))
+
+	m.run(unmount + "; rm -r /var/lib/millrace")
+	requireRefusal()
+	m.run("rm /var/lib/millrace-mount/record; systemctl restart millrace; millrace health")
+}

@@ -36,3 +36,12 @@ func fileSystem(dir string) string {
 
 // checkWritable reports whether this process may make files in dir.
 func checkWritable(dir string) error { return unix.Access(dir, unix.W_OK|unix.X_OK) }
+
+// deviceOf returns the number of the file system that holds path; 0 when it is unknown.
+func deviceOf(path string) uint64 {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil {
+		return 0
+	}
+	return uint64(st.Dev) // it has 32 bits on some processors
+}

@@ -10,3 +10,6 @@ func fileSystem(string) string { return "" }
 
 // checkWritable does nothing; the first write reports the error.
 func checkWritable(string) error { return nil }
+
+// deviceOf is not supported on this platform, so every path seems to be on the root's file system.
+func deviceOf(string) uint64 { return 0 }

@@ -179,6 +179,9 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 	if r.files, err = openCredentials(cfg, log); err != nil {
 		return err
 	}
+	if err := requireVolume(&cfg.Storage, log); err != nil {
+		return err
+	}
 	if r.disk, err = node.OpenDisk(cfg.Storage.DataDir, cfg.Storage.InMemory); err != nil {
 		return err
 	}

@@ -179,9 +179,10 @@ exec_in_unit() {
 	user=$(setting User)
 	user=${user:-nobody}
 	groups=$(setting SupplementaryGroups)
-	state=$(setting StateDirectory)
 	file=$(setting EnvironmentFile)
-	[ -z "$state" ] || install -d -m 700 -o "$user" "/var/lib/$state"
+	for state in $(setting StateDirectory); do
+		install -d -m 700 -o "$user" "/var/lib/$state"
+	done
 	eval "$(setting Environment | sed 's/^/export /')"
 	set -a
 	[ ! -e "$file" ] || source "$file"
