@@ -35,6 +35,11 @@ func keepAsking(ctx context.Context, o Options, request joinRequest) error {
 		if joined, err := askSeeds(ctx, o, o.Seeds, request, round); joined || err != nil {
 			return err
 		}
+		replacesMember := request.Answers
+		if !replacesMember && round%10 == 0 {
+			o.Log.Info("this node has no data, and no cluster has admitted it. If it had data, mount its volume. " +
+				"To found a new cluster, set cluster.bootstrap = on, or uninstall the Helm chart and install it again")
+		}
 		if concurrent.Sleep(ctx, joinPause) != nil {
 			return ctx.Err()
 		}

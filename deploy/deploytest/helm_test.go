@@ -310,6 +310,28 @@ func TestChartScalesUpWithoutAuthentication(t *testing.T) {
 	require.Len(t, s.Nodes, 5)
 }
 
+func TestUpgradedChartReplacesOneEmptyVolumeButNotAll(t *testing.T) {
+	t.Parallel()
+	mounted := map[string]map[string]string{"millrace": secrets}
+	r := render(t, "")
+	c := r.cluster(t, mounted)
+	id := c.found()
+	r["ConfigMap/millrace-nodes"].Data["bootstrap"] = "off"
+
+	c.stop(c.nodes...)
+	empty := r.pods(t, mounted)
+	c.start(empty...)
+	c.awaitLog(empty[0], "If it had data, mount its volume")
+	require.NoFileExists(t, filepath.Join(empty[0].data, "CLUSTER"))
+	c.stop(empty...)
+
+	c.nodes[0] = empty[0]
+	c.start(c.nodes...)
+	c.awaitReady(c.nodes...)
+	c.publishAndRead(c.nodes...)
+	require.Equal(t, id, c.status(c.nodes[0]).Cluster)
+}
+
 // The tests above imitate Kubernetes, and rely on these settings.
 func TestChartGivesPodsTheirZones(t *testing.T) {
 	pods := render(t, "zoneLabel: topology.kubernetes.io/zone").pods(t, map[string]map[string]string{"millrace": {}})
@@ -415,6 +437,9 @@ func mockKubernetes(t *testing.T) string {
 
 		"/apis/apps/v1/namespaces/on-volume/statefulsets/millrace-backup": `{"apiVersion":"apps/v1","kind":"StatefulSet","metadata":{"name":"millrace-backup"},"spec":{"volumeClaimTemplates":[{}]}}`,
 		"/apis/apps/v1/namespaces/on-s3/statefulsets/millrace-backup":     `{"apiVersion":"apps/v1","kind":"StatefulSet","metadata":{"name":"millrace-backup"},"spec":{}}`,
+
+		"/apis/apps/v1/namespaces/ready/statefulsets/millrace": `{"kind":"StatefulSet","status":{"readyReplicas":3}}`,
+		"/api/v1/namespaces/down/configmaps/millrace-nodes":    `{"kind":"ConfigMap","data":{"bootstrap":"off"}}`,
 	}
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page, ok := pages[r.URL.Path]
@@ -429,6 +454,18 @@ func mockKubernetes(t *testing.T) string {
 	dir := files(t, 0, 0o600, map[string]string{"config": fmt.Sprintf("{current-context: c, contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: %q}}]}", api.URL)})
 	t.Setenv("KUBECACHEDIR", dir)
 	return filepath.Join(dir, "config")
+}
+
+func TestChartFoundsNoClusterOnceItHasSeenOneRun(t *testing.T) {
+	args := []string{"template", "millrace", chart, "--kubeconfig", mockKubernetes(t), "--dry-run=server",
+		"--disable-openapi-validation", "--take-ownership", "--set", "replicas=5",
+		"-s", "templates/configmap.yaml", "-n"}
+	// In the namespace default, no pod has become ready.
+	for namespace, want := range map[string]string{"new": "on", "default": "on", "ready": "off", "down": "off"} {
+		var nodes object
+		decode(t, run(t, "helm", append(args, namespace)...), &nodes)
+		require.Equal(t, want, nodes.Data["bootstrap"], namespace)
+	}
 }
 
 func TestChartRefusesToScaleDown(t *testing.T) {

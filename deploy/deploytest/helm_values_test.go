@@ -120,7 +120,12 @@ func TestNetworkPolicyOpensEachPortOnlyToItsUsers(t *testing.T) {
  clients: [{podSelector: {matchLabels: {app: shop}}}], monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}}`)
 	require.Equal(t, []int{7654, 7680}, r.openPorts(nodes, shop))
 	require.Equal(t, []int{9092}, r.openPorts(gateways, shop))
-	require.Len(t, r["NetworkPolicy/millrace"].Spec.Egress, 3)
+	egress := r["NetworkPolicy/millrace"].Spec.Egress
+	require.Len(t, egress, 4)
+	var openShiftDNS map[string]any
+	decode(t, `{ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}],
+ to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: openshift-dns}}}]}`, &openShiftDNS)
+	require.Contains(t, egress, openShiftDNS)
 	for section, workload := range workloads {
 		labels := r[workload].Spec.Template.Metadata.Labels
 		require.True(t, r["NetworkPolicy/millrace"].Spec.PodSelector.matches(labels), workload)

@@ -92,7 +92,6 @@ caSecret: {{ . | quote }}
   "auth" (ternary "on" "off" .Values.auth)
   "cluster.advertise_client" (printf "$(POD_NAME).%s:7654" $domain)
   "cluster.advertise_peer" (printf "$(POD_NAME).%s:7656" $domain)
-  "cluster.bootstrap" "on"
   "cluster.secret_file" "/etc/millrace/secrets/cluster-secret"
   "drain.grace" (printf "%ds" (int .Values.drain.graceSeconds))
   "drain.timeout" (printf "%ds" (int .Values.drain.timeoutSeconds))
@@ -151,7 +150,8 @@ caSecret: {{ . | quote }}
 {{- $_ := set $keys "cluster.tls_ca" "off" -}}
 {{- end -}}
 {{- range $key, $value := .Values.config -}}
-{{- if or (hasKey $keys $key) (eq $key "cluster.join") (and $.Values.zoneLabel (eq $key "cluster.zone")) -}}
+{{- $inConfigMap := has $key (list "cluster.join" "cluster.bootstrap") -}}
+{{- if or (hasKey $keys $key) $inConfigMap (and $.Values.zoneLabel (eq $key "cluster.zone")) -}}
 {{- fail (printf "config: the chart sets %s; see values.yaml" $key) -}}
 {{- end -}}
 {{- /* toJson writes a large number without an exponent. */ -}}
@@ -166,6 +166,13 @@ caSecret: {{ . | quote }}
     configMapKeyRef:
       name: {{ $name }}-nodes
       key: join
+- name: MILLRACE_CLUSTER_BOOTSTRAP
+  valueFrom:
+    configMapKeyRef:
+      name: {{ $name }}-nodes
+      key: bootstrap
+      {{- /* A rollback to an older chart removes the key while these pods still run. */}}
+      optional: true
 {{- with .Values.zoneLabel }}
 - name: MILLRACE_CLUSTER_ZONE
   valueFrom:

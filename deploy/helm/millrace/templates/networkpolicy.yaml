@@ -42,6 +42,9 @@ spec:
   {{- if $policy.limitEgress }}
   egress:
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    # A policy sees the port of the pod behind a Service, which for OpenShift's DNS is not 53.
+    - ports: [{port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}]
+      to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: openshift-dns}}}]
     - to:
         {{- list $all | toYaml | nindent 8 }}
     {{- include "millrace.items" $policy.egress | nindent 4 }}

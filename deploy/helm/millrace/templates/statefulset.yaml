@@ -19,7 +19,7 @@ spec:
   replicas: {{ if include "millrace.restoring" . }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-nodes
   # Founding needs all pods, and becoming ready needs a quorum, so no pod may wait for another to be ready.
-  # Updates still replace one pod at a time.
+  # Updates still replace one pod at a time, but may not wait for an unready pod with a lower number.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
