@@ -2,6 +2,7 @@ package broker
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -97,6 +98,27 @@ func TestALowerAgeLimitRemovesTheOlderMessagesOfASegment(t *testing.T) {
 			require.Equal(t, c.start, obtain(t, b, "t").PartLog().Start(), "an unchanged limit removes whole segments")
 		})
 	}
+}
+
+func TestALowerAgeLimitFreesAFullDiskAfterARestart(t *testing.T) {
+	disk, now := vfs.NewMem(), new(clock)
+	o := at(disk, now)
+	o.Upkeep = -1
+	b := open(t, o)
+	for range 10 {
+		publish(t, obtain(t, b, "t"), "hourly")
+		now.ns.Add(hour)
+	}
+	lower := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64((390 * time.Minute).Milliseconds())}}
+	_, err := b.Alter("t", lower)
+	require.NoError(t, err)
+	b, _ = reopenFull(t, b, disk, now)
+	tend(b)
+	require.EqualValues(t, 4, obtain(t, b, "t").PartLog().Start())
+
+	now.ns.Add(hour)
+	tend(b)
+	require.EqualValues(t, 4, obtain(t, b, "t").PartLog().Start(), "later rounds rewrite nothing")
 }
 
 // segmentFiles lists the files of the segments of "t".
@@ -348,6 +370,35 @@ func TestATrimRemovesASealedSegmentThatHasNoSuccessor(t *testing.T) {
 			it, err := p.Retention().Trim(protocol.End, binding.Unlimited, retention.ModeOf(look))
 			require.NoError(t, err)
 			require.EqualValues(t, 9, it.Records)
+		}
+	}
+}
+
+func TestATrimThatRunsOutOfSpaceNeverDeniesItsEffect(t *testing.T) {
+	for refused := int64(1); ; refused++ {
+		disk, c := vfs.NewMem(), new(clock)
+		var left atomic.Int64 // the call that takes it to 0 is refused
+		b, _ := logging(t, vfs.Fault(disk, func(op vfs.Op) error {
+			needsSpace := op.Kind == vfs.OpCreate || op.Kind == vfs.OpRename || op.Kind == vfs.OpSyncDir
+			if needsSpace && left.Add(-1) == 0 {
+				return syscall.ENOSPC
+			}
+			return nil
+		}), c)
+		p := obtain(t, b, "t")
+		publish(t, p, "old")
+		require.NoError(t, p.Log().Seal())
+		publish(t, p, "new")
+
+		left.Store(refused)
+		_, err := p.Retention().Trim(protocol.At(1), binding.Unlimited, retention.Erase)
+		if left.Swap(0) > 0 {
+			require.NoError(t, err)
+			return
+		}
+		if err != nil && !errors.Is(err, protocol.UnknownOutcome) {
+			restarted, _ := logging(t, disk.CrashClean(), c)
+			require.Zero(t, obtain(t, restarted, "t").PartLog().Start(), "call %d: %v", refused, err)
 		}
 	}
 }

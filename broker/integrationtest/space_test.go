@@ -235,6 +235,22 @@ func TestALowerSizeLimitFreesSpaceOnOneFullFollower(t *testing.T) {
 	})
 }
 
+func TestALowerAgeLimitFreesFullDisksAfterAFailover(t *testing.T) {
+	onCluster(t, nil, func(s *site) {
+		s.send(client.Message{Value: large("old")})
+		testenv.Sleep(2 * time.Minute)
+		s.send(client.Message{Value: large("new")})
+		s.Settle()
+		setFree(12<<20, s.Nodes...)
+		lower := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 2 * 60_000}}
+		_, err := s.cl.AlterTopic(s.Context(), "t", lower)
+		require.NoError(s, err)
+		s.failOver()
+		testenv.Sleep(afterMaintenance)
+		require.Equal(s, []string{"new"}, s.values("t"))
+	})
+}
+
 func TestReplicasRollAtAQuarterOfTheSizeLimit(t *testing.T) {
 	onCluster(t, []client.TopicOption{client.TopicRetentionBytes(512 << 10)}, func(s *site) {
 		for i := range 100 {

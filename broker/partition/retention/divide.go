@@ -40,7 +40,10 @@ func (r *Service) CompactRate() int64 {
 // ends is divided. spared means that the division is still pending, and the size limit must not remove that segment
 // yet. r.turn is held.
 //
-// A restart or a new leader forgets that the limits were lowered. The size and age of the segment then show the large changes.
+// A restart or a new leader does not know whether the limits were lowered. The size and age of the segment then show
+// the large changes. A segment that is slightly too large goes whole at once, but one that is slightly too old would
+// stay for up to another retention. So the age limit counts as lowered when the disk is first found full. Once is
+// enough, and spares a full disk a rewrite in every round for the few messages that have aged meanwhile.
 func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b bounds) (spared bool, err error) {
 	if r.awaitsCompactor() {
 		return true, nil
@@ -54,6 +57,9 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	}
 	if lowered != nil { // the limits are known to be lowered, so any segment is divided
 		usualBytes, usualAge = 0, b.age
+	}
+	if mayBeLowered := !r.ageApplied && r.appender.DiskFull(); mayBeLowered {
+		usualAge = b.age
 	}
 	segments := slices.Collect(r.partLog.Storage.UsageBySegment())
 	bySize, err := r.endOfExcess(segments, b.size, usualBytes)
@@ -70,6 +76,8 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	}
 	if done {
 		r.lowered.CompareAndSwap(lowered, nil)
+		applied := usualAge == b.age && !r.partLog.Storage.ClockAhead()
+		r.ageApplied = r.ageApplied || applied
 	} else {
 		r.dividesFor.Store(lowered) // which lowering the pending division is for
 	}

@@ -130,6 +130,8 @@ type Service struct {
 	turn env.LongLock // held during a round; guards the fields below
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never.
 	emptyAt uint64
+	// ageApplied says that a round has applied the age limit inside a segment, so no earlier lowering is left.
+	ageApplied bool
 	// lastEnd is the oldest job that the last round has kept for its outcome, which saves reading it again.
 	lastEnd recentEnd
 	flows   retainedFlows

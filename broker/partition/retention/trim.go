@@ -62,10 +62,16 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 	offset = min(offset, end.Limit(to))
 
 	var done storage.Trimmed
+	state, _ := log.State() // the steps below report its error
 	if mode == Preview {
 		done, err = r.previewTrim(offset)
 	} else if offset, err = r.sealForTrim(ctx, to, end, offset); err == nil {
 		done, err = r.trimTo(ctx, offset, mode)
+	}
+	// Its first step gives up the missing segments and trims the archive, unless the log must stay read-only.
+	gaveUpHoles := mode != Preview && state == protocol.PartitionReadOnly && !errors.Is(err, storage.ErrReadOnly)
+	if gaveUpHoles {
+		err = rpc.UnknownOutcome(err)
 	}
 	if err != nil {
 		return it, r.partLog.At(err)
@@ -129,17 +135,18 @@ func (r *Service) trimTo(ctx context.Context, offset uint64, mode TrimMode) (sto
 		return done, err
 	}
 	hiddenBytes, err := r.erasableBytes(offset, done)
+	if err != nil { // segments may be gone already
+		return done, rpc.UnknownOutcome(err)
+	}
+	if hiddenBytes == 0 {
+		if err := r.checkFreesSpace(offset, done); err != nil {
+			return done, err
+		}
+	}
 	full := r.appender.DiskFull()
-	if err == nil && hiddenBytes == 0 {
-		err = r.checkFreesSpace(offset, done)
-	}
 	erases := hiddenBytes > 0 && (mode == Erase || full)
-	if err == nil {
-		// Segments may be gone already, so a failure from here on has an unknown outcome.
-		err = rpc.UnknownOutcome(r.HideBefore(ctx, offset, erases))
-	}
-	if err != nil || !erases {
-		return done, err
+	if err := r.HideBefore(ctx, offset, erases); err != nil || !erases {
+		return done, rpc.UnknownOutcome(err)
 	}
 
 	r.unerased.Store(max(r.unerased.Load(), offset))
@@ -232,10 +239,9 @@ func (r *Service) removeSegments(ctx context.Context, offset uint64) (done stora
 		r.partLog.Node.Log.Info("trimmed", "topic", r.partLog.Topic.Name(), "partition", r.partLog.Number, "segments", done.Segments, "start", done.Start)
 		r.host.Trimmed(ByTrim)
 	}
-	if r.partLog.Replicated() { // the record is committed, so maintenance or the next leader completes the trim
-		err = rpc.UnknownOutcome(err)
-	}
-	return done, err
+	// A failed removal is not undone, and its manifest may be on the disk. In a cluster the record is committed too, so
+	// maintenance or the next leader completes the trim.
+	return done, rpc.UnknownOutcome(err)
 }
 
 // trimOffset turns the position of a trim into the offset before which messages are removed. An offset before the start

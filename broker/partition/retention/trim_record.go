@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -45,7 +46,7 @@ func (r *Service) commitTrim(ctx context.Context, offset, keep uint64, explicit 
 	if err != nil {
 		return 0, err
 	}
-	return keep, r.partLog.WaitDurable(ctx, index)
+	return keep, rpc.UnknownOutcome(r.partLog.WaitDurable(ctx, index)) // the record may still be committed
 }
 
 // CompleteTrim frees the space of trimmed messages, if this or an earlier leader has not done so.
