@@ -86,6 +86,11 @@ func (s *Store) watchSpace() {
 	if s.reserve != nil {
 		s.noteError(s.reserve.refill())
 	}
+	s.MeasureSpace()
+}
+
+// MeasureSpace asks the disk now, and so updates Stats, Room, Full and FreeAtRest. It blocks if the disk does.
+func (s *Store) MeasureSpace() {
 	// A log can take or return space while the disk is asked. The smaller figure never makes the disk look emptier.
 	before := s.preallocated()
 	s.checkSpace()

@@ -378,12 +378,14 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 		return "wait for " + b.obstacles(c, "moves in progress"), false
 	}
 	var moves []meta.Move
+	room := b.askRoom(ctx)
 	for _, s := range shifts {
 		move := placements[s.PartitionID].MoveOf(s)
-		if why := b.reasonToStay(ctx, c, s, forSpace); why != "" {
+		if why := b.reasonToStay(ctx, c, room, s, forSpace); why != "" {
 			b.unfit[s.PartitionID] = stay{until: now.Add(manualPause), why: why, forSpace: forSpace}
 			return "are moving", true // the other shifts may depend on this one, so the next round plans again
 		}
+		room.Take(s.To, s.PartitionID)
 		moves = append(moves, move)
 	}
 	if regroup {
@@ -411,22 +413,19 @@ func (b *balancer) exception(shifts []meta.Shift) string {
 	return ""
 }
 
-// reasonToStay returns why the balancer may not move a replica, or "". It must be undamaged, and take at most a quarter of
-// the free space at its destination. The rest is left for the other automatic moves, which may go to the same node. A
-// free space of 0 means unknown, and does not prevent the move. A move for disk space may be larger, because its plan has
-// added up all moves to that node.
-func (b *balancer) reasonToStay(ctx context.Context, c *conditions, s meta.Shift, forSpace bool) string {
+// reasonToStay returns why the balancer may not move a replica, or "". It must be undamaged, and fit into the room that
+// the other moves leave at its destination. Unless it moves for disk space, it may also take only a quarter of the free
+// space there. A free space of 0 means unknown, and does not prevent the move.
+func (b *balancer) reasonToStay(ctx context.Context, c *conditions, room *meta.Room, s meta.Shift,
+	forSpace bool) string {
 	r, err := b.askBalance(ctx, s.From, balanceRequest{Inspect: &s.PartitionID})
-	room := c.free[s.To]
-	if !forSpace {
-		room /= automaticMoves
-	}
+	exceedsShare := !forSpace && c.free[s.To] != 0 && r.Bytes > c.free[s.To]/automaticMoves
 	switch {
 	case err != nil:
 		return "could not be inspected"
 	case r.Damaged:
 		return "is damaged"
-	case c.free[s.To] != 0 && r.Bytes > room:
+	case exceedsShare || !room.Fits(s.To, s.PartitionID):
 		return "is too large for the free space of " + b.member(s.To).Name()
 	}
 	return ""

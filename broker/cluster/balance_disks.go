@@ -24,7 +24,8 @@ type replicaBytes struct {
 
 // diskHistory remembers how much of each disk is taken by other things than replicas. Some of that soon goes again,
 // such as the output of a compaction, or deleted files that are not freed yet. Plans that followed it would move
-// replicas back and forth, so they use the least that was seen recently. The zero value is ready.
+// replicas back and forth, so only the least that was seen recently makes replicas leave a disk. The zero value is
+// ready.
 type diskHistory struct {
 	began, rotated   time.Time             // of the first sample, and of the first in latest
 	latest, previous map[meta.NodeID]int64 // the least bytes in each of two periods
@@ -50,7 +51,7 @@ func (h *diskHistory) covers(d time.Duration, now time.Time) bool {
 	return !h.began.IsZero() && now.Sub(h.began) >= d
 }
 
-// steady corrects the use of each disk that has a sample.
+// steady divides the use of each disk that has a sample into what has stayed and what is recent.
 func (h *diskHistory) steady(disks map[meta.NodeID]meta.Disk) {
 	for node, disk := range disks {
 		least, known := h.latest[node]
@@ -60,7 +61,9 @@ func (h *diskHistory) steady(disks map[meta.NodeID]meta.Disk) {
 		if earlier, known := h.previous[node]; known {
 			least = min(least, earlier)
 		}
-		disk.Used += least - otherBytes(disk)
+		growth := otherBytes(disk) - least
+		disk.Used -= growth
+		disk.Recent = max(0, growth)
 		disks[node] = disk
 	}
 }
@@ -85,7 +88,7 @@ func (b *balancer) steadyDisks(c *conditions, needed bool, now time.Time) (disks
 		b.disks = diskHistory{}
 		return nil, nil
 	}
-	// A node's free space is a few seconds older than the sizes of its replicas, which matters while they are copied.
+	// A node does not measure its free space and its replicas at the same instant, which matters while they move.
 	if now.Sub(b.lastMoving) >= b.timeouts(idleRound) {
 		b.disks.sample(disks, now, b.timeouts(diskPeriod))
 	}
@@ -133,13 +136,8 @@ func (b *balancer) measureDisks(c *conditions) (disks map[meta.NodeID]meta.Disk,
 	return disks, failure
 }
 
-// measure answers balanceRequest.Measure, from memory. It leaves out empty replicas.
-func (n *Node) measure() balanceReply {
-	disk := n.host.Store().Stats()
-	r := balanceReply{Free: disk.FreeBytes, FreeAtRest: n.host.Store().FreeAtRest(), Size: disk.DiskBytes}
-	if room, known := n.host.Store().Room(); known {
-		r.Reserve = r.Free - min(r.Free, uint64(room))
-	}
+// measure answers balanceRequest.Measure. It leaves out empty replicas.
+func (n *Node) measure() (r balanceReply) {
 	for _, g := range n.raft.Groups() {
 		if g.Log() == nil {
 			continue
@@ -149,6 +147,17 @@ func (n *Node) measure() balanceReply {
 		if size+archive > 0 {
 			r.Replicas = append(r.Replicas, replicaBytes{g.ID(), size + archive})
 		}
+	}
+	// Bytes that a replica has received must not count as free too, so the free space is the later figure. The disk of
+	// an unfit node may not answer, and balancing gives it nothing.
+	store := n.host.Store()
+	if n.fit(n.self) {
+		store.MeasureSpace()
+	}
+	disk := store.Stats()
+	r.Free, r.FreeAtRest, r.Size = disk.FreeBytes, store.FreeAtRest(), disk.DiskBytes
+	if room, known := store.Room(); known {
+		r.Reserve = r.Free - min(r.Free, uint64(room))
 	}
 	return r
 }

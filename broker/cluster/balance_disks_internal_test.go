@@ -25,5 +25,6 @@ func TestDiskUseFollowsReplicasAtOnceAndOtherFilesOnlyIfTheyStay(t *testing.T) {
 		h.sample(disks, start.Add(time.Duration(minute)*time.Minute), 2*time.Minute)
 		h.steady(disks)
 		require.Equal(t, step.want, disks[1].Used, "minute %d", minute)
+		require.Equal(t, step.replica+step.other-step.want, disks[1].Recent, "minute %d", minute)
 	}
 }

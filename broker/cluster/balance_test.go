@@ -215,6 +215,28 @@ func TestStatusNamesAnObstacleOnlyWhileItKeepsTheCountsUneven(t *testing.T) {
 	}, balancing(cluster.BalanceAll))
 }
 
+func TestReliefLeavesTheReserveOfItsDestinationFree(t *testing.T) {
+	options := balancing(cluster.BalanceAll)
+	options.Broker = func(o *broker.Options) { o.ReserveBytes = 1 << 20 }
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		a, cl := c.Nodes[0], c.Nodes[0].Client()
+		for _, topic := range []string{"a", "b", "c"} {
+			create(t, cl, topic, 1)
+			fillSegments(t, cl, topic, strings.Repeat("k", 12)) // 400 KiB
+		}
+		for _, n := range c.Nodes {
+			n.Disk.SetSpace(4<<20, 64<<20)
+		}
+		added := c.NewNode()
+		added.Start()
+		testenv.Sleep(30 * time.Second)
+		added.Disk.SetCapacity(added.Disk.Used() + 1<<20 + 700<<10) // each of them fits, but no two
+		testenv.Sleep(90 * time.Second)
+		require.False(t, added.Broker.Health().DiskFull)
+		require.Equal(t, 1, a.Status("").Nodes[3].Replicas)
+	}, options)
+}
+
 func TestPreallocatedSpaceMovesNoReplica(t *testing.T) {
 	options := balancing(cluster.BalanceAll)
 	options.Broker = func(o *broker.Options) { o.ReserveBytes = 1 << 20 }

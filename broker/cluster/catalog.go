@@ -294,11 +294,11 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 	if err := n.awaitApplied(ctx, index, nil); err != nil {
 		return nil, clusterapi.ErrNotLeader
 	}
-	repeated := false
+	room, repeated := n.roomFor(ctx, &c), false
 	n.read(func(s *meta.State) {
 		if repeated = s.Applied(c.Request); !repeated {
-			s.Place(&c, n.fit)
-			err = s.Check(&c)
+			s.PlaceInRoom(&c, n.fit, room)
+			err = cmp.Or(s.Check(&c), room.Check())
 		}
 	})
 	if err == nil && !repeated {

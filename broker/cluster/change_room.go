@@ -8,6 +8,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
+// roomFor returns the room for the copies that a command starts. The metadata leader takes one command at a time, so
+// commands that were planned at the same time do not count on the same free space.
+func (n *Node) roomFor(ctx context.Context, c *meta.Command) *meta.Room {
+	var needed bool
+	n.read(func(s *meta.State) { needed = s.NeedsRoom(c) })
+	if !needed {
+		return meta.AnyRoom()
+	}
+	return n.askRoom(ctx)
+}
+
+// askRoom returns the room that the nodes have now.
+func (n *Node) askRoom(ctx context.Context) (room *meta.Room) {
+	spaces := n.askSpace(ctx)
+	n.read(func(s *meta.State) { room = s.Room(spaces) })
+	return room
+}
+
 // askSpace asks the reachable nodes for their free space and the sizes of their replicas.
 func (n *Node) askSpace(ctx context.Context) map[meta.NodeID]meta.Space {
 	// Wait less than leaderPatience, so that there is time to plan again if a node has just gone down.
@@ -19,6 +37,9 @@ func (n *Node) askSpace(ctx context.Context) map[meta.NodeID]meta.Space {
 		r, err := n.askBalance(ctx, node, balanceRequest{Measure: true})
 		space := meta.Space{Free: int64(r.Free), Reserve: int64(r.Reserve), Replicas: map[meta.PartitionID]int64{}}
 		space.Silent = err != nil
+		if r.Size > 0 { // a disk without a free byte must not pass for one that cannot tell
+			space.Free = max(space.Free, 1)
+		}
 		for _, replica := range r.Replicas {
 			space.Replicas[replica.ID] = replica.Bytes
 		}

@@ -419,3 +419,44 @@ func TestAChangeThatWouldFillADiskIsRefused(t *testing.T) {
 		})
 	}
 }
+
+func TestMovesThatWerePlannedTogetherDoNotCountOnTheSameSpace(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		cl := c.Client()
+		for _, topic := range []string{"a", "b"} {
+			create(t, cl, topic, 1)
+			fillSegments(t, cl, topic, "abcd")
+		}
+		added := c.NewNode()
+		added.Start()
+		c.Settle()
+		added.Disk.SetSpace(16<<20+200<<10, 1<<30) // one of them fits above the reserve
+		nodes := idsOf(c.Nodes[0], c.Nodes[1], added)
+		reassign(t, added, "a", meta.Move{Nodes: nodes})
+		id, p := placementOf(t, added, "b")
+		second := meta.Move{PartitionID: id, Version: p.Version, Nodes: nodes}
+		err := added.Member.Propose(t.Context(), meta.Command{Reassign: []meta.Move{second}})
+		require.ErrorContains(t, err, "too little disk space")
+	})
+}
+
+func TestMoreReplicasGoWhereTheyFit(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		cl := c.Client()
+		create(t, cl, "orders", 1, setting(protocol.SettingReplicas, 1))
+		fillSegments(t, cl, "orders", "abcd")
+		others := c.Others(c.Leader("orders", 0))
+		for _, n := range others[:2] {
+			n.Disk.SetSpace(16<<20+100<<10, 1<<30) // 100 KiB above the reserve
+		}
+		three := protocol.TopicSettings{setting(protocol.SettingReplicas, 3)}
+		_, err := cl.AlterTopic(t.Context(), "orders", three)
+		require.ErrorContains(t, err, "too little disk space")
+
+		others[1].Disk.SetSpace(1<<30, 1<<30)
+		_, err = cl.AlterTopic(t.Context(), "orders", three)
+		require.NoError(t, err)
+		c.Settle()
+		require.False(t, storesFirst(others[0], "orders"))
+	}, clustertest.Options{Nodes: 4})
+}

@@ -129,8 +129,8 @@ func (r *replicaSpreader) targetsWithRoom(p *spreadPartition, from int) (set uin
 }
 
 // PlanReplicas returns moves that first spread each partition over as many zones as possible, and then spread the
-// replicas evenly over the nodes, within each topic and overall. No move concentrates a partition in fewer zones, and
-// no move that only evens out counts fills a disk so far that PlanRelief would undo it.
+// replicas evenly over the nodes, within each topic and overall. No move concentrates a partition in fewer zones or
+// fills a disk, and no move that only evens out counts takes so much that PlanRelief would undo it.
 //
 // Partitions that an operator has placed move last.
 func (b *Balance) PlanReplicas() []Shift {
@@ -147,7 +147,8 @@ func (b *Balance) PlanReplicas() []Shift {
 			var better []hop
 			for from := range nodesIn(p.on) {
 				for to := range nodesIn(s.open &^ p.on) {
-					if s.gain(p, from, to) > 0 {
+					hasRoom := s.disks == nil || s.disks.useWith(to, p) <= mostForZones
+					if hasRoom && s.gain(p, from, to) > 0 {
 						better = append(better, hop{p, from, to})
 					}
 				}

@@ -12,6 +12,10 @@ const (
 	highUse, highAboveAverage = 0.50, 0.07 // the high limit is the greater of the two
 	lowUse, lowAboveAverage   = 0.45, 0.02 // likewise the low limit
 
+	// mostForZones limits a move that spreads a partition over more zones. Relief cannot undo it, so it must leave room
+	// for the logs to grow.
+	mostForZones = 0.85
+
 	leastRelief  = 0.05   // by which the destination must stay below the source's use before the move
 	leastReplica = 0.0001 // of the source's disk; moving a smaller replica relieves nothing
 )
@@ -19,6 +23,7 @@ const (
 // Disk is what a node reports of the file system that has its data directory.
 type Disk struct {
 	Size, Used int64                 // bytes; Used includes other programs' files
+	Recent     int64                 // bytes besides Used that may soon go again; they only keep replicas away
 	Replicas   map[PartitionID]int64 // bytes of each replica on it
 }
 
@@ -29,6 +34,7 @@ func (d Disk) Fills() bool { return float64(d.Used) > highUse*float64(d.Size) }
 // in a spreader.
 type diskUse struct {
 	size, used []int64
+	recent     []int64 // see Disk.Recent
 	bytes      []int64 // of a complete replica, by spreadPartition.item
 	high, low  float64
 }
@@ -42,6 +48,7 @@ func (b *Balance) diskUse(ids []PartitionID, placements []*Partition) *diskUse {
 			return nil
 		}
 		d.size, d.used = append(d.size, disk.Size), append(d.used, disk.Used)
+		d.recent = append(d.recent, disk.Recent)
 		for item, id := range ids {
 			d.bytes[item] = max(d.bytes[item], disk.Replicas[id])
 		}
@@ -69,7 +76,7 @@ func (d *diskUse) use(node int) float64 { return d.share(node, d.used[node]) }
 
 // useWith returns the use of a node's disk after it has received a replica.
 func (d *diskUse) useWith(node int, p *spreadPartition) float64 {
-	return d.share(node, d.used[node]+d.bytes[p.item])
+	return d.share(node, d.used[node]+d.recent[node]+d.bytes[p.item])
 }
 
 // move accounts for a planned move.

@@ -106,6 +106,23 @@ func TestReliefCountsMovesInProgressAndNeedsEveryDisk(t *testing.T) {
 	require.Empty(t, full)
 }
 
+func TestRecentFilesKeepReplicasAwayButMoveNone(t *testing.T) {
+	m := threeNodesAndANewOne([]int64{100, 100, 100, 100}, 16, 16, 16, 16)
+	m.measure()
+	m.Disks[4] = Disk{Size: 100, Recent: 80}
+	shifts, full := m.PlanRelief()
+	require.Equal(t, []NodeID{1, 2, 3}, full)
+	require.Empty(t, shifts)
+	require.Empty(t, m.PlanReplicas())
+}
+
+func TestSpreadingOverZonesLeavesRoomOnADisk(t *testing.T) {
+	m := threeNodesAndANewOne([]int64{1000, 1000, 1000, 100}, slices.Repeat([]int64{10}, 12)...)
+	m.Nodes[3].Zone = "new"
+	m.balance(t)
+	require.EqualValues(t, 80, m.measure()[3])
+}
+
 func TestBalancingByBytesEndsAndIgnoresSmallChanges(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 0))

@@ -16,12 +16,19 @@ func Wanted(settings protocol.TopicSettings) int {
 	return int(n)
 }
 
-// Place fills in the replicas that a command adds. The metadata leader calls it before Check.
+// Place fills in the replicas that a command adds. It comes before Check.
 //
 // In order of importance, it prefers nodes that are up, zones that have no replica of the partition yet, and nodes
 // with few replicas. A new partition's preferred leader is the node that leads the fewest partitions, first of this
 // command and then of the cluster, so that both a topic's and the cluster's leaders are spread evenly.
-func (s *State) Place(c *Command, up func(NodeID) bool) {
+func (s *State) Place(c *Command, up func(NodeID) bool) { s.PlaceInRoom(c, up, AnyRoom()) }
+
+// PlaceInRoom is Place that prefers nodes with room for copies of existing partitions, and counts all such copies
+// against that room.
+func (s *State) PlaceInRoom(c *Command, up func(NodeID) bool, room *Room) {
+	for _, a := range s.additionsOf(c) {
+		room.Take(a.Node, a.PartitionID)
+	}
 	switch {
 	case c.CreateTopic != nil && c.CreateTopic.Restored != nil:
 		s.placer(s.nodes, up).complete(c.CreateTopic)
@@ -32,7 +39,8 @@ func (s *State) Place(c *Command, up func(NodeID) bool) {
 	case c.AlterTopic != nil:
 		if t := s.byID[c.AlterTopic.ID]; t != nil {
 			settings, p := Merge(t.Settings, c.AlterTopic.Settings), s.placer(s.nodes, up)
-			c.AlterTopic.Added, c.AlterTopic.Placement = p.extend(t, settings), p.create(settings, len(t.Partitions))
+			c.AlterTopic.Added = p.extend(t, settings, room)
+			c.AlterTopic.Placement = p.create(settings, len(t.Partitions))
 			if _, set := c.AlterTopic.Settings.Get(protocol.SettingReplicas); set {
 				c.AlterTopic.Moves = p.reduce(t, settings)
 			}
@@ -43,7 +51,7 @@ func (s *State) Place(c *Command, up func(NodeID) bool) {
 		p := s.placer(append(slices.Clip(s.nodes), joining), func(id NodeID) bool { return id == joining.ID || up(id) })
 		for _, t := range s.Topics() {
 			if !t.Deleting {
-				c.AddNode.Added = append(c.AddNode.Added, p.extend(t, t.Settings)...)
+				c.AddNode.Added = append(c.AddNode.Added, p.extend(t, t.Settings, room)...)
 			}
 		}
 	}
@@ -103,12 +111,14 @@ func (loads placer) create(settings protocol.TopicSettings, have int) (placement
 
 // extend chooses nodes for the replicas that a topic's partitions lack under the settings, as after a node has joined
 // or the setting was raised. It does not change t.
-func (loads placer) extend(t *Topic, settings protocol.TopicSettings) (added []Addition) {
+func (loads placer) extend(t *Topic, settings protocol.TopicSettings, room *Room) (added []Addition) {
 	for i, p := range t.Partitions {
-		for len(p.Replicas) < loads.copies(settings) {
-			node := loads.next(&p)
-			p.add(node)
-			added = append(added, Addition{PartitionID{t.ID, uint32(i)}, node})
+		id, have, want := PartitionID{t.ID, uint32(i)}, len(p.Replicas), loads.copies(settings)
+		if have >= want {
+			continue
+		}
+		for _, node := range loads.fitInRoom(room, id, &p, p.Nodes(), want)[have:] {
+			added = append(added, Addition{id, node})
 		}
 	}
 	return added

@@ -171,13 +171,16 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 // fitInRoom is fit that prefers nodes with room for the partition, and counts its new replicas against that room.
 func (loads placer) fitInRoom(room *Room, id PartitionID, p *Partition, nodes []NodeID, length int) []NodeID {
 	for _, l := range loads {
-		l.lacksRoom = !room.fits(l.ID, room.bytes[id])
+		l.lacksRoom = !room.Fits(l.ID, id)
 	}
 	nodes = loads.fit(p, nodes, length)
 	for _, node := range nodes {
 		if _, has := p.Local(node); !has {
 			room.Take(node, id)
 		}
+	}
+	for _, l := range loads {
+		l.lacksRoom = false
 	}
 	return nodes
 }

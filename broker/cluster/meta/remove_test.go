@@ -184,3 +184,12 @@ func TestRemovalPlacesReplicasWhereTheyFit(t *testing.T) {
 	_, err = plan()
 	require.NoError(t, err)
 }
+
+func TestAReplicaThatIsRebuiltKeepsItsRoom(t *testing.T) {
+	s := clusterOf(t, 1, "", "", "")
+	rebuilt, other := PartitionID{Topic: 1}, PartitionID{Topic: 2}
+	spaces := map[NodeID]Space{1: {Replicas: map[PartitionID]int64{rebuilt: 95, other: 95}}, 2: {Free: 150}}
+	require.False(t, s.Room(spaces).Fits(2, other))
+	spaces[2] = Space{Free: 150, Replicas: map[PartitionID]int64{rebuilt: 95}}
+	require.True(t, s.Room(spaces).Fits(2, other))
+}

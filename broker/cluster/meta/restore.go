@@ -24,7 +24,7 @@ func RestoredEpochs(own, spent uint32) uint32 { return max(own, spent) + 1 }
 // complete adds replicas to the partitions of a restored topic until they have as many as the settings ask for. The
 // restore has placed only the replicas whose nodes got a copy of the log.
 func (loads placer) complete(c *CreateTopic) {
-	for _, a := range loads.extend(&Topic{Partitions: c.Placement}, c.Settings) {
+	for _, a := range loads.extend(&Topic{Partitions: c.Placement}, c.Settings, AnyRoom()) {
 		c.Placement[a.Partition].add(a.Node)
 	}
 }
