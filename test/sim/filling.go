@@ -34,40 +34,60 @@ type filler struct {
 	large     *workload.KeptTopic
 	bystander *workload.KeptTopic // it must lose nothing
 	deleted   bool                // the large topic
+	room      int                 // what is left of fillingRoom when the disks get their capacity
 }
 
 // checkFilling requires that each remedy for a full disk lets publishers continue, and removes only what it names.
+// That holds also if nodes fail as soon as the remedy is acknowledged.
 func (r *run) checkFilling() bool {
 	c := r.cluster
 	if !c.fillsDisk() {
 		return true
 	}
-	f := &filler{run: r, rng: r.Rand("filling")}
+	f := &filler{run: r, rng: r.Rand("filling"), room: fillingRoom}
 	remedies := map[string]func(context.Context) error{
+		"retention":       f.lowerAge,
 		"retention_bytes": f.lowerLimit,
 		"trim":            f.trim,
 		"compact":         f.compact,
 		"delete":          f.deleteTopic,
 	}
-	remedy := workload.Pick(r.Choices, "filling.remedy", 100, "delete", "retention_bytes", "trim", "compact", "delete")
-	if !r.Phase("limit the disks", f.start) {
+	remedy := workload.Pick(r.Choices, "filling.remedy", 100, "delete",
+		"retention", "retention_bytes", "trim", "compact", "delete")
+	if !r.Phase("create the topics", f.start) {
 		return false
 	}
 	defer f.stop()
-	return r.Phase("fill the disk", f.fill) &&
+	if remedy == "retention" && !r.Phase("publish old messages", f.publishOld) {
+		return false
+	}
+	return r.Phase("limit the disks", f.limitDisks) &&
+		r.Phase("fill the disk", f.fill) &&
 		r.Phase("free the disk: "+remedy, remedies[remedy]) &&
 		r.Phase("publish after "+remedy, func(ctx context.Context) error { return f.resume(ctx, remedy) })
 }
 
 func (f *filler) start(ctx context.Context) (err error) {
-	c := f.cluster
 	segmentBytes := workload.Pick(f.Choices, "filling.segment_bytes", 40, "1GiB", "3MiB", "256KiB")
 	if f.large, err = f.env.NewKeptTopic(ctx, "readings", "segment_bytes", segmentBytes); err != nil {
 		return err
 	}
-	if f.bystander, err = f.env.NewKeptTopic(ctx, "manuals"); err != nil {
+	f.bystander, err = f.env.NewKeptTopic(ctx, "manuals")
+	return err
+}
+
+// publishOld gives two thirds of the room to messages that a lower retention can remove. It outlasts its context.
+func (f *filler) publishOld(ctx context.Context) error {
+	f.room = fillingRoom / 3
+	if err := f.publishBytes(ctx, fillingRoom-f.room); err != nil {
 		return err
 	}
+	f.large.Age(f.cluster.pass)
+	return nil
+}
+
+func (f *filler) limitDisks(ctx context.Context) error {
+	c := f.cluster
 	if err := c.recover(ctx); err != nil {
 		return err
 	}
@@ -76,9 +96,9 @@ func (f *filler) start(ctx context.Context) (err error) {
 		limited = []*node{workload.OneOf(f.rng, limited...)}
 	}
 	for _, n := range limited {
-		f.Note(n.String(), "has room for %d more bytes", fillingRoom)
+		f.Note(n.String(), "has room for %d more bytes", f.room)
 		n.harm.fillDisk()
-		n.Disk.SetCapacity(n.Disk.Used() + fillingRoom + smallReserve)
+		n.Disk.SetCapacity(n.Disk.Used() + uint64(f.room) + smallReserve)
 	}
 	f.BeginOutage("disk_full")
 	return f.bystander.Publish(ctx, "first", fillingMessage)
@@ -99,7 +119,7 @@ func (f *filler) publish(ctx context.Context) error {
 // fill publishes until it is refused. If only a follower is full, that never happens, and the follower falls behind.
 func (f *filler) fill(ctx context.Context) error {
 	c := f.cluster
-	for range fillingRoom / fillingMessage * 3 / 2 {
+	for range f.room / fillingMessage * 3 / 2 {
 		err := f.publish(ctx)
 		if errors.Is(err, protocol.NoSpace) {
 			f.Reach("publish refused by a disk that has filled")
@@ -120,38 +140,72 @@ func (f *filler) fill(ctx context.Context) error {
 	return err
 }
 
+// interrupt ends, in some seeds, the processes that may be the only ones to know of a remedy.
+func (f *filler) interrupt() {
+	c := f.cluster
+	switch workload.Pick(f.Choices, "filling.interrupt", 60, "", "power_cut", "failover") {
+	case "power_cut":
+		c.cutAllPower(f.rng)
+		f.Reach("remedy interrupted by a power cut")
+	case "failover":
+		n := workload.OneOf(f.rng, c.members()...)
+		if c.size != standalone && !f.deleted {
+			n = c.nodes[c.Leader(f.large.Topic, 0).Index]
+		}
+		workload.OneOf(f.rng, kill, stop)(c, n, f.rng)
+		c.pass(workload.Between(f.rng, 0, 5*time.Second))
+		f.Reach("remedy interrupted by a failover")
+	default:
+		return
+	}
+	c.heal()
+}
+
+// lowerAge requires only the space, because a disk that is no longer full may keep old messages until it fills again.
+func (f *filler) lowerAge(ctx context.Context) error {
+	if err := f.large.Limit(ctx, model.Limits{DropsOld: true}); err != nil {
+		return err
+	}
+	f.interrupt()
+	return f.publishBytes(ctx, fillingRoom/6)
+}
+
 func (f *filler) lowerLimit(ctx context.Context) error {
 	limit := workload.OneOf(f.rng, fillingRoom/6, fillingRoom/2, fillingRoom*2/3)
 	if err := f.large.Limit(ctx, model.Limits{Bytes: limit}); err != nil {
 		return err
 	}
+	f.interrupt()
 	return f.large.AwaitLimits(ctx)
 }
 
 // trim leaves less than fits on the disk of a follower that has fallen behind.
 func (f *filler) trim(ctx context.Context) error {
-	return f.large.Trim(ctx, 0.55+0.4*f.rng.Float64())
+	if err := f.large.Trim(ctx, 0.55+0.4*f.rng.Float64()); err != nil {
+		return err
+	}
+	f.interrupt()
+	return nil
 }
 
 func (f *filler) compact(ctx context.Context) error {
 	if err := f.large.Limit(ctx, model.Limits{Compacts: true}); err != nil {
 		return err
 	}
+	f.interrupt()
 	if err := f.large.Compact(ctx); err != nil {
 		return err
 	}
 	// From now on, the topic must make room by itself.
-	for range fillingRoom / fillingMessage * 3 / 2 {
-		if err := f.publishSoon(ctx, f.publish); err != nil {
-			return err
-		}
+	if err := f.publishBytes(ctx, fillingRoom*3/2); err != nil {
+		return err
 	}
 	return f.large.Compact(ctx)
 }
 
 func (f *filler) deleteTopic(ctx context.Context) error {
 	f.deleted = true
-	return workload.Eventually(ctx, func() error {
+	err := workload.Eventually(ctx, func() error {
 		err := f.large.DeleteTopic(ctx, f.large.Topic)
 		f.Note(f.large.Name, "deletes its topic, error %v", err)
 		if errors.Is(err, protocol.UnknownTopic) { // an earlier attempt has succeeded
@@ -159,6 +213,21 @@ func (f *filler) deleteTopic(ctx context.Context) error {
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	f.interrupt()
+	return nil
+}
+
+// publishBytes publishes so many bytes to the large topic, and waits for room where necessary.
+func (f *filler) publishBytes(ctx context.Context, bytes int) error {
+	for range bytes / fillingMessage {
+		if err := f.publishSoon(ctx, f.publish); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // publishSoon repeats a publish until there is room for it.

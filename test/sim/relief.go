@@ -2,7 +2,9 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -20,6 +22,8 @@ const (
 	// reliefRest is for how long nothing may move before balancing counts as finished. It outlasts the 640 s for
 	// which an idle log can keep its preallocated space, which balancing ignores and the model cannot tell from data.
 	reliefRest = 11 * time.Minute
+	// foreignFile belongs to another program on the disk of the new node.
+	foreignFile = "foreign"
 )
 
 // relievesDisks reports whether the seed runs checkRelief, for which the nodes have a small reserve.
@@ -33,9 +37,11 @@ type reliever struct {
 	rng     *rand.Rand
 	topics  []*workload.KeptTopic
 	history model.Balancing
+	added   *node
 }
 
 // checkRelief requires that a new node relieves full disks, that the replicas then stay, and that they lose nothing.
+// No move may fill a disk.
 func (r *run) checkRelief() bool {
 	if !r.cluster.relievesDisks() {
 		return true
@@ -86,7 +92,7 @@ func (f *reliever) addNode(ctx context.Context) error {
 	for _, n := range c.running() {
 		n.Member.SetBalance(cluster.BalanceOff)
 	}
-	added := c.addNode()
+	f.added = c.addNode()
 	differ := f.On("relief.sizes", 50)
 	for _, n := range c.members() {
 		percent := 150
@@ -102,8 +108,44 @@ func (f *reliever) addNode(ctx context.Context) error {
 	for _, n := range c.running() {
 		n.Member.SetBalance(cluster.BalanceAll)
 	}
-	c.restart(added)
+	c.restart(f.added)
+	if f.On("relief.crowded", 40) {
+		c.pass(20 * time.Second) // balancing has measured the empty disk, and has moved nothing yet
+		if err := f.crowd(); err != nil {
+			return err
+		}
+	}
 	return c.recover(ctx)
+}
+
+// crowd lets another program take so much of the new disk that the largest replica is smaller than the free space, but
+// fits only in the reserve.
+func (f *reliever) crowd() error {
+	disk := f.added.Disk
+	free, _, err := disk.Space()
+	if err != nil {
+		return err
+	}
+	left := slices.Max(slices.Collect(maps.Values(f.history.Bytes))) + smallReserve/8
+	if int64(free) <= left || left < 2*smallReserve {
+		return nil
+	}
+	file, err := disk.Create(foreignFile)
+	if err != nil {
+		return err
+	}
+	f.Note(f.added.String(), "has %d bytes left by another program", left)
+	f.Reach("new disk crowded by another program")
+	_, err = file.WriteAt(make([]byte, int64(free)-left), 0)
+	return errors.Join(err, file.Close())
+}
+
+// requireRoom requires that no node is full which balancing has given a replica. Nothing is published meanwhile.
+func (f *reliever) requireRoom() {
+	for _, n := range f.cluster.running() {
+		filled := f.history.Gained(n.Member.Self().String()) && n.Broker.Health().DiskFull
+		f.Require(!filled, "balance/fills", "balancing has filled the disk of %v: %v", n, f.history.Placements)
+	}
 }
 
 // watch records the placements until balancing has nothing left to do, and judges them. It outlasts its phase's context.
@@ -115,6 +157,7 @@ func (f *reliever) watch(context.Context) error {
 		if f.Now() > end || f.Failed() {
 			return fmt.Errorf("balancing does not end: %v", f.history.Placements)
 		}
+		f.requireRoom()
 		if slices.ContainsFunc(c.running(), isBalancing) {
 			busy = f.Now()
 		}
@@ -195,5 +238,6 @@ func (f *reliever) stop() {
 	}
 	for _, n := range f.cluster.members() {
 		n.Disk.SetCapacity(0)
+		_ = n.Disk.Remove(foreignFile) // most disks have none
 	}
 }

@@ -21,8 +21,9 @@ func TestEveryRemedyAndEveryRewriteIsReached(t *testing.T) {
 		"filling": {
 			"publish refused by a disk that has filled",
 			"full disk freed by retention_bytes", "full disk freed by trim", "full disk freed by compact", "full disk freed by delete",
+			"full disk freed by retention", "remedy interrupted by a power cut", "remedy interrupted by a failover",
 		},
-		"relief": {"large replica moved"},
+		"relief": {"large replica moved", "new disk crowded by another program"},
 		"rewrites": {
 			"checkpoints lost after compaction", "checkpoints lost after merging", "checkpoints lost after pruning",
 			"checkpoints lost after thinning", "checkpoints lost after division", "checkpoints lost after trim",

@@ -39,6 +39,16 @@ func (b *Balancing) Place(partition string, nodes []string) bool {
 	return true
 }
 
+// Gained reports whether a node now has a replica that it did not have at first.
+func (b *Balancing) Gained(node string) bool {
+	for _, history := range b.Placements {
+		if slices.Contains(history[len(history)-1], node) && !slices.Contains(history[0], node) {
+			return true
+		}
+	}
+	return false
+}
+
 // Check judges the moves, and the disks that they have left.
 func (b *Balancing) Check() (v Verdict) {
 	var all NodeDisk

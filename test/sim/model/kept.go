@@ -10,6 +10,7 @@ type Limits struct {
 	Compacts bool
 	Bytes    int  // retention_bytes; 0 = none
 	Expires  bool // the retention is so short that any settled message may be past it
+	DropsOld bool // the retention has passed for the Old messages, and for no others
 }
 
 // leastKept returns how many of the newest bytes the size limit leaves. Segments are sealed at a quarter of the limit and
@@ -26,6 +27,7 @@ type KeptMessage struct {
 	Offset  uint64  // if that is Done
 	Aborted bool
 	Held    bool // a queue with retain has not settled it
+	Old     bool // see Limits.DropsOld
 
 	removable bool // some limit has allowed that
 }
@@ -59,7 +61,7 @@ func (k *Kept) markRemovable() {
 	for _, m := range slices.Backward(k.Messages) {
 		compacted := k.limits.Compacts && replaced[m.Key]
 		exceeds := k.limits.Bytes > 0 && newerBytes >= k.limits.leastKept()
-		expired := k.limits.Expires && !m.Held
+		expired := (k.limits.Expires || k.limits.DropsOld && m.Old) && !m.Held
 		m.removable = m.removable || compacted || exceeds || expired
 		replaced[m.Key] = replaced[m.Key] || m.isVisible()
 		if m.Outcome != Refused {

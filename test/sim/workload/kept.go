@@ -14,6 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
+// oldAge is the retention that only old messages exceed. It is longer than a phase may take, so no other message
+// expires while a phase waits for space.
+const oldAge = Patience + time.Minute
+
 // KeptTopic is a topic of one partition that one goroutine writes, changes and reads, so that model.Kept can judge it.
 type KeptTopic struct {
 	*Process
@@ -57,8 +61,19 @@ func (t *KeptTopic) Limit(ctx context.Context, l model.Limits) error {
 	if l.Expires {
 		retention = "2s"
 	}
+	if l.DropsOld {
+		retention = oldAge.String()
+	}
 	t.history.SetLimits(l)
 	return t.Set(ctx, "cleanup", cleanup, "retention", retention, "retention_bytes", strconv.Itoa(l.Bytes))
+}
+
+// Age makes the messages so far old, by letting the time pass.
+func (t *KeptTopic) Age(pass func(time.Duration)) {
+	for _, m := range t.history.Messages {
+		m.Old = true
+	}
+	pass(oldAge)
 }
 
 // Set changes settings that remove no message.
