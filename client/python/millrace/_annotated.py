@@ -19,6 +19,7 @@ from enum import Enum
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
+from ._aliases import as_arguments, as_input
 from ._flows import Event, Flow, Step
 from ._types import to_plain_json
 
@@ -69,7 +70,7 @@ def _is_class(hint: Hint, base: type) -> bool:
     return isinstance(hint, type) and issubclass(hint, base)
 
 
-def _is_model(hint: Hint) -> bool:
+def is_model(hint: Hint) -> bool:
     """Pydantic is never imported here. An application that has a model has imported it."""
     pydantic = sys.modules.get("pydantic")
     return pydantic is not None and _is_class(hint, pydantic.BaseModel) and hasattr(hint, "model_validate_json")
@@ -118,8 +119,9 @@ def dump(value: Any) -> object:
         return sorted(map(dump, value), key=to_plain_json)
     if issubclass(kind, dict | frozendict):
         return {dump(key): dump(item) for key, item in value.items()}
-    if _is_model(kind):
-        return value.model_dump(mode="json", by_alias=True, round_trip=True, exclude=_unset_fields(value))
+    if is_model(kind):
+        data = value.model_dump(mode="json", by_alias=True, round_trip=True, exclude=_unset_fields(value))
+        return as_input(value, data)
     if dataclasses.is_dataclass(kind):
         return dump(_fields_of(value))
     return value
@@ -133,7 +135,7 @@ def _unset_fields(value: Any) -> dict[Any, Any]:
     """
     members: Iterable[tuple[object, object]] = ()
     unset = {}
-    if _is_model(type(value)):
+    if is_model(type(value)):
         if value.__pydantic_root_model__:
             return _unset_fields(value.root)
         members = value
@@ -227,7 +229,7 @@ def _is_foreign(hint: Hint) -> bool:
         return any(isinstance(choice, Enum) for choice in get_args(hint))
     if isinstance(kind, type) and (kind in _PARSERS or kind in _SETS or kind is frozendict or issubclass(kind, Enum)):
         return True
-    return _is_model(kind) or _is_named_tuple(kind) or dataclasses.is_dataclass(kind)
+    return is_model(kind) or _is_named_tuple(kind) or dataclasses.is_dataclass(kind)
 
 
 def load(data: object, hint: Hint) -> object:
@@ -249,7 +251,7 @@ def load(data: object, hint: Hint) -> object:
         return _PARSERS[kind](data)
     if issubclass(kind, Enum):
         return kind(data)
-    if _is_model(kind):
+    if is_model(kind):
         # As JSON, because a strict model accepts text for a date only there.
         return typing.cast(Any, kind).model_validate_json(to_plain_json(data))
     if dataclasses.is_dataclass(kind):
@@ -304,7 +306,8 @@ def _substituted(hint: Hint, variables: Mapping[Hint, Hint]) -> Hint:
 
 def _load_dataclass(members: dict[str, object], kind: type) -> object:
     computed = {field.name for field in dataclasses.fields(kind) if not field.init}
-    value = kind(**{name: item for name, item in members.items() if name not in computed})
+    given = {name: item for name, item in members.items() if name not in computed}
+    value = kind(**as_arguments(kind, given))
     for name in computed & members.keys():
         object.__setattr__(value, name, members[name])  # the class may be frozen
     return value
@@ -359,7 +362,7 @@ def _pairs(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
     kind = type(sent)
     if kind is not type(received):
         yield sent, received
-    elif _is_model(kind):
+    elif is_model(kind):
         yield from _pairs(dict(sent), dict(received))
     elif dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
         yield from _pairs(_fields_of(sent), _fields_of(received))

@@ -8,7 +8,18 @@ from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ._annotated import Hint, difference, dump, evaluate, has_tuples_or_keys, is_beyond_json, is_json, load, loses_zone
+from ._annotated import (
+    Hint,
+    difference,
+    dump,
+    evaluate,
+    has_tuples_or_keys,
+    is_beyond_json,
+    is_json,
+    is_model,
+    load,
+    loses_zone,
+)
 from ._outcome import message_of
 from ._queues import ResultUnavailable, TaskCall
 from ._types import to_plain_json
@@ -133,11 +144,14 @@ class TaskTypes:
             raise ValueError(f"{self._label(place)} contains itself, or is nested too deeply") from None
         except TypeError as error:
             raise TypeError(f"{self._label(place)} has no JSON form: {error}") from None
+        advice = "annotate it with its exact type, imported at run time"
         try:
             restored = _restore(data, hint)
             change = difference(value, restored)
         except (TypeError, ValueError, OverflowError) as error:
             change = f"{type(value).__name__} does not fit the annotation ({message_of(error)})"
+            if is_model(hint) and type(value) is hint:
+                advice = "the model must accept the JSON that is written for it"
         if change is None and self._strict and loses_zone(value, restored):
             raise TypeError(
                 f"{self._label(place)}: a time would arrive without its time zone; convert a datetime with "
@@ -146,7 +160,7 @@ class TaskTypes:
         if change is None or is_plain:
             return data, change is None
         if self._strict or not _is_encodable(value):
-            raise TypeError(f"{self._label(place)}: {change}; annotate it with its exact type, imported at run time")
+            raise TypeError(f"{self._label(place)}: {change}; {advice}")
         return data, False
 
     def _misfit(self, place: Place, error: Exception) -> str:
