@@ -15,13 +15,13 @@ from typing import Any, Unpack, overload
 from ._async import AsyncClient
 from ._calls import is_call_of, is_outcome_of, own_and_final_status, replaces_calls, same_job, task_name
 from ._client import Client
-from ._database import aexecute, execute
+from ._database import aadd_row, add_row
 from ._durations import Duration, seconds
 from ._early_id import EarlyID
 from ._errors import MillraceError
 from ._flows import Eventually, Step
 from ._http import time_limit
-from ._outbox import MIN_ID_WINDOW, Polling, Row, insert_sql, row_of_call
+from ._outbox import MIN_ID_WINDOW, Polling, Row, row_of_call
 from ._outcome import task_result
 from ._queues import (
     DEFAULTS,
@@ -197,7 +197,7 @@ class Task[**P, R]:
         call = self._checked_call(args, kwargs)
         if self._outbox is not None:
             row, handle = self._for_outbox(call)
-            execute(self._outbox, insert_sql(), *row)
+            add_row(self._outbox, row)
             return handle
         queues = self._app._queues
         published = queues.enqueue(self.queue, call, **self._options)
@@ -207,7 +207,7 @@ class Task[**P, R]:
         if self._outbox is None:
             return await asyncio.to_thread(self.enqueue, *args, **kwargs)
         row, handle = self._for_outbox(self._checked_call(args, kwargs))
-        await aexecute(self._outbox, insert_sql(), *row)
+        await aadd_row(self._outbox, row)
         return handle
 
     def _for_outbox(self, call: TaskCall) -> tuple[Row, TaskHandle[R]]:

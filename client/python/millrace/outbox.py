@@ -8,14 +8,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from ._database import for_psycopg, for_sqlalchemy
+from ._database import for_psycopg, orm_insert
 from ._durations import Duration
 from ._hook import Hook
 from ._outbox import TABLE, Row, insert_sql, row_of
 from ._types import ID, Key, Outgoing, Priority
 
 if TYPE_CHECKING:
-    from sqlalchemy import TextClause
+    from sqlalchemy import Insert
 
 __all__ = ["AsyncpgOutbox", "Outbox", "PsycopgOutbox", "SQLAlchemyOutbox"]
 
@@ -24,6 +24,7 @@ class Outbox[S](ABC):
     """What the writers share. `table` may include a schema. The `publish` of `hook` surrounds each call of `insert`."""
 
     def __init__(self, *, table: str = TABLE, hook: Hook | None = None) -> None:
+        self._table = table
         self._sql = insert_sql(table)
         self._hook = hook
 
@@ -74,8 +75,11 @@ class AsyncpgOutbox(Outbox[tuple[str, str, str]]):
         return self._sql, row.topic, row.message
 
 
-class SQLAlchemyOutbox(Outbox["tuple[TextClause, dict[str, object]]"]):
-    """`session.execute(*outbox.insert(topic, value))`, with a session or a connection, blocking or asynchronous."""
+class SQLAlchemyOutbox(Outbox["tuple[Insert, dict[str, object]]"]):
+    """`session.execute(*outbox.insert(topic, value))`, with a session or a connection, blocking or asynchronous.
 
-    def _statement(self, row: Row) -> tuple[TextClause, dict[str, object]]:
-        return for_sqlalchemy(self._sql, *row)
+    A session first sends its pending changes, unless its `autoflush` is off.
+    """
+
+    def _statement(self, row: Row) -> tuple[Insert, dict[str, object]]:
+        return orm_insert(self._table), row._asdict()

@@ -19,7 +19,7 @@ from psycopg.rows import dict_row
 from servers import Relay, bury, forget_ids, hours_ago, outbox_schema, postgresql
 from servers import relay as relay
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from test_processes import until
 from test_tracing import ancestry, bill, exporter, named, tracer
 from test_tracing import app as traced_app
@@ -141,6 +141,64 @@ def test_only_a_commit_publishes_in_async_code(
 
     asyncio.run(main())
     assert [message.text() for message in millrace_client.read("sales").messages] == ["committed"]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@pytest.fixture
+def orders(db: psycopg.Connection) -> Iterator[None]:
+    """Makes the outbox refuse a row that comes before its order."""
+    db.execute("CREATE TABLE orders (id int PRIMARY KEY)")
+    db.execute("CREATE FUNCTION has_order() RETURNS boolean LANGUAGE sql AS 'SELECT EXISTS (SELECT FROM orders)'")
+    db.execute("ALTER TABLE millrace_outbox ADD CHECK (has_order())")
+    yield
+    db.execute("DROP FUNCTION has_order CASCADE; DROP TABLE orders")
+
+
+@pytest.mark.usefixtures("orders")
+@pytest.mark.parametrize("as_task", [False, True])
+def test_sqlalchemy_sends_pending_changes_first(db: psycopg.Connection, as_task: bool) -> None:
+    with sqlalchemy_session() as session:
+        session.add(Order(id=1))
+        if as_task:
+            length.using(outbox=session).enqueue("")
+        else:
+            session.execute(*SQLAlchemyOutbox().insert("sales", ""))
+    assert not is_empty(db)
+
+
+@pytest.mark.usefixtures("orders")
+def test_sqlalchemy_sends_pending_changes_first_in_async_code(db: psycopg.Connection) -> None:
+    async def main() -> None:
+        async with async_sqlalchemy_session() as session:
+            session.add(Order(id=1))
+            await length.using(outbox=session).aenqueue("")
+
+    asyncio.run(main())
+    assert not is_empty(db)
+
+
+@pytest.mark.usefixtures("orders")
+def test_sqlalchemy_can_enqueue_during_a_flush(db: psycopg.Connection) -> None:
+    with sqlalchemy_session() as session:
+        sqlalchemy.event.listen(session, "after_flush", lambda *_: length.using(outbox=session).enqueue(""))
+        session.add(Order(id=1))
+    assert not is_empty(db)
+
+
+@pytest.mark.parametrize("table", ["millrace_outbox", "user.order"])
+def test_sqlalchemy_finds_the_table_from_a_tenants_connection(db: psycopg.Connection, table: str) -> None:
+    db.execute('CREATE SCHEMA IF NOT EXISTS "user";' + outbox_schema("--table", table))
+    engine = sqlalchemy.create_engine("postgresql+psycopg://", poolclass=sqlalchemy.NullPool)
+    with engine.execution_options(schema_translate_map={None: "tenant", "user": "tenant"}).begin() as connection:
+        assert connection.execute(*SQLAlchemyOutbox(table=table).insert("sales", "")).rowcount == 1
 
 
 def test_the_relay_publishes_what_a_client_would(db: psycopg.Connection, millrace_client: Client, relay: Relay) -> None:

@@ -7,9 +7,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._database import execute
+from .._database import add_row, execute
 from .._early_id import RESULT_HEADER, EarlyID
-from .._outbox import TABLE, Row, insert_sql
+from .._outbox import TABLE, Row
 from .._queues import TaskCall
 from .._types import decode, encode_headers
 
@@ -41,7 +41,7 @@ class Unpublished(NamedTuple):
 
 
 def add_to_outbox(database: str, row: Row) -> None:
-    execute(_outbox_connection(database), insert_sql(), *row)
+    add_row(_outbox_connection(database), row)
 
 
 def find_in_outbox(database: str, topic: str, id: EarlyID) -> Unpublished | None:
