@@ -2,7 +2,7 @@
 //
 // The application inserts the message into a table, in its own transaction and with its own driver:
 //
-//	err = outbox.Add(ctx, tx.ExecContext, client.Message{Topic: "sales", Key: key, Value: event}) // database/sql
+//	err = outbox.Add(ctx, tx.ExecContext, client.Message{Topic: "sales", Key: key, Value: event}) // database/sql, Bun
 //	err = outbox.Add(ctx, tx.Exec, client.Message{Topic: "sales", Key: key, Value: event})        // pgx
 //
 // A [Relay] then publishes the committed rows and deletes them. Run one in your program, or run

@@ -5,12 +5,17 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 )
 
-// Statement inserts one message into an outbox. Run it in the application's transaction.
+// Statement inserts one message into an outbox. Run it in the application's transaction. With Bun, whose own
+// methods have other placeholders, run it with tx.Tx.ExecContext.
 type Statement struct {
 	SQL  string
 	Args []any
@@ -18,14 +23,33 @@ type Statement struct {
 }
 
 // Add inserts a message into DefaultTable, in PostgreSQL or SQLite. exec is a method of the application's transaction:
-// ExecContext with database/sql, or Exec with pgx. See Table.Insert for the rules, and for other tables.
+// ExecContext with database/sql or Bun, or Exec with pgx. See Table.Insert for the rules, and for other tables.
 func Add[Result any](ctx context.Context, exec func(context.Context, string, ...any) (Result, error), m client.Message) error {
 	insert, err := Insert(m)
 	if err != nil {
 		return err
 	}
+	if isMethodOfBun(exec) {
+		insert.SQL = strings.Replace(insert.SQL, placeholders, "(?, ?)", 1)
+	}
 	_, err = exec(ctx, insert.SQL, insert.Args...)
 	return err
+}
+
+const placeholders = "($1, $2)"
+
+// methodsOfBun have the signature of database/sql's, but drop the arguments of a statement that has no "?".
+var methodsOfBun = []string{
+	"github.com/uptrace/bun.Tx.ExecContext-fm",
+	"github.com/uptrace/bun.IDB.ExecContext-fm",
+	"github.com/uptrace/bun.Conn.ExecContext-fm",
+	"github.com/uptrace/bun.(*DB).ExecContext-fm",
+}
+
+// isMethodOfBun goes by the name of a method value. Trying a statement would not do: a failure aborts the transaction.
+func isMethodOfBun(exec any) bool {
+	name := runtime.FuncForPC(reflect.ValueOf(exec).Pointer()).Name()
+	return slices.Contains(methodsOfBun, name)
 }
 
 // Insert is Table.Insert for DefaultTable, in PostgreSQL or SQLite.
@@ -48,7 +72,7 @@ func (t Table) Insert(m client.Message) (Statement, error) {
 	if err != nil {
 		return Statement{}, fmt.Errorf("outbox: %w", err)
 	}
-	sql := "INSERT INTO " + q.table + " (topic, message) VALUES ($1, $2)"
+	sql := "INSERT INTO " + q.table + " (topic, message) VALUES " + placeholders
 	return Statement{SQL: sql, Args: []any{m.Topic, line}, ID: m.ID}, nil
 }
 
