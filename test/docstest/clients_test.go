@@ -139,6 +139,11 @@ func runTypeScript(t *testing.T, program string, workers ...string) {
 
 // compileTypeScript returns the command that runs each program.
 func compileTypeScript(t *testing.T, programs []string) (commands [][]string) {
+	return compileTypeScriptWith(t, "client/typescript", programs)
+}
+
+// compileTypeScriptWith prefers the libraries that are installed in a directory of the repository to the client's.
+func compileTypeScriptWith(t *testing.T, libraries string, programs []string) (commands [][]string) {
 	node := system.Tool(t, "node")
 	source := absolutePath(t, "client/typescript")
 
@@ -148,12 +153,14 @@ func compileTypeScript(t *testing.T, programs []string) (commands [][]string) {
 	require.NoError(t, os.WriteFile(dir+"/package.json", []byte(manifest), 0o600))
 	require.NoError(t, os.CopyFS(dir+"/src", os.DirFS(source+"/src")))
 	require.NoError(t, os.Symlink(source+"/node_modules", dir+"/node_modules"))
+	require.NoError(t, os.Mkdir(dir+"/programs", 0o700))
+	require.NoError(t, os.Symlink(absolutePath(t, libraries+"/node_modules"), dir+"/programs/node_modules"))
 
 	compile := exec.Command(system.Tool(t, source+"/node_modules/.bin/tsc"), "--strict", "--skipLibCheck",
 		"--module", "nodenext", "--lib", "esnext", "--types", "node")
 	compile.Dir = dir
 	for i, program := range programs {
-		name := fmt.Sprint(dir, "/program", i)
+		name := fmt.Sprint(dir, "/programs/program", i)
 		require.NoError(t, os.WriteFile(name+".ts", []byte(program), 0o600))
 		compile.Args = append(compile.Args, name+".ts")
 		commands = append(commands, []string{node, name + ".js"})

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection, connections
@@ -112,7 +113,8 @@ def describe(context: TaskContext[Any, Any], number: float = 0) -> list[object]:
     return [context.task_result.id, job.key, job.headers.get("x-timeout-ms"), job.headers.get("colour")]
 
 
-@task(job_timeout=0.1)  # Django's own decorator passes the option on
+# Django's own decorator passes options on from 6.1.
+@(task(job_timeout=0.1) if django.VERSION >= (6, 1) else millrace.django.task(job_timeout=0.1))
 def too_slow() -> None:
     millrace.current_job().cancelled.wait()
 
