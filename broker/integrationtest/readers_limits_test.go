@@ -158,6 +158,69 @@ func TestAnOpenBatchKeepsItsResultsButNotItsRetries(t *testing.T) {
 	})
 }
 
+func TestADeadCallbackKeepsItsPartsWhileItsLetterWaits(t *testing.T) {
+	withLimitedTopic(t, 1, readersLimit, func(s *site, _ *client.Client) {
+		s.publishPadded(1, 0)
+		q := s.queueOf(s.cl, "q")
+		next, stop := s.consume(q)
+		defer stop()
+		flood := func() {
+			s.publishPadded(20, 0)
+			for range 20 {
+				require.NoError(s, next().AckWithResult(s.Context(), strings.Repeat("x", 30_000)))
+			}
+			testenv.Sleep(30 * time.Second)
+			s.requireSmallLogs(readersLimit)
+		}
+		want := []string{strings.Repeat("r", 20_000), "chained"}
+		require.NoError(s, next().Batch(s.Context(), []client.Message{step("a"), step("b")}, step("callback")))
+		require.NoError(s, next().AckWithResult(s.Context(), want[0]))
+		require.NoError(s, next().Then(s.Context(), step("c")))
+		require.NoError(s, next().AckWithResult(s.Context(), want[1]))
+		require.NoError(s, next().Dead(s.Context(), "the database was down"))
+		flood()
+
+		_, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
+		require.NoError(s, err)
+		callback := next()
+		var results []string
+		for part, err := range callback.Parts(s.Context()) {
+			require.NoError(s, err)
+			results = append(results, part.Result)
+		}
+		require.Equal(s, want, results)
+
+		require.NoError(s, callback.Dead(s.Context(), "it is still down"))
+		testenv.Sleep(time.Second)
+		_, err = s.cl.DropDeadLetters(s.Context(), "t.dlq", nil, 0)
+		require.NoError(s, err)
+		flood()
+		part, err := q.Status(s.Context(), client.JobAt(0, 1))
+		require.NoError(s, err)
+		require.Equal(s, protocol.StateSettled, part.State, "a dropped letter keeps nothing")
+	})
+}
+
+func TestADeadCallbackWhosePartsExceedTheAllowanceStaysInItsFlow(t *testing.T) {
+	withLimitedTopic(t, 1, readersLimit, func(s *site, _ *client.Client) {
+		s.publishPadded(1, 0)
+		q := s.queueOf(s.cl, "q")
+		next, stop := s.consume(q)
+		defer stop()
+		parts := slices.Repeat([]client.Message{step("part")}, 20)
+		require.NoError(s, next().Batch(s.Context(), parts, step("callback")))
+		for range parts {
+			require.NoError(s, next().AckWithResult(s.Context(), strings.Repeat("r", 30_000)))
+		}
+		require.NoError(s, next().Dead(s.Context(), "the database was down"))
+		testenv.Sleep(10 * time.Minute)
+		s.requireSmallLogs(readersLimit)
+		end, err := q.Wait(s.Context(), client.JobAt(0, 0))
+		require.NoError(s, err)
+		require.Equal(s, protocol.StateDead, end.State)
+	})
+}
+
 func TestPruningFreesADiskWithoutRoomForTheResultsThatWouldStay(t *testing.T) {
 	var disk volume
 	disk.capacity.Store(4 << 30)

@@ -125,7 +125,7 @@ func (c *Service) countRecords(ctx context.Context, options storage.CompactOptio
 		return false
 	}
 	for {
-		if _, err := c.partLog.Storage.Compact(ctx, options); err != nil || !plan.giveUpFlows() {
+		if _, err := c.partLog.Storage.Compact(ctx, options); err != nil || !plan.spareLess() {
 			return err
 		}
 	}

@@ -31,8 +31,8 @@ type pruningPlan struct {
 	allowance  int64
 	chunkBytes int64
 
-	flowBytes   int64 // of the records that open flows need
-	prunesFlows bool  // those are too many to be spared
+	flowBytes int64 // of the records that are spared for open flows
+	spares    sparing
 
 	queues   map[uint32]*history // by generation
 	settings map[uint32]span     // by generation: the queue's first and last SUBSCRIPTION record
@@ -40,6 +40,15 @@ type pruningPlan struct {
 	result      span // from the last RESULT record that was looked up to its TXN record
 	resultQueue uint32
 }
+
+// sparing is which records of open flows a plan spares. Each value spares less than the one before it.
+type sparing uint8
+
+const (
+	linksAndParts sparing = iota // also the outcomes that dead callbacks may read
+	onlyLinks
+	noFlows
+)
 
 // span is a range of indexes that includes both ends.
 type span struct{ first, last uint64 }
@@ -100,21 +109,23 @@ func (p *pruningPlan) inOpenBatch(f protocol.Frame, generation uint32, index uin
 }
 
 // inOpenFlow reports whether a record must stay because it links an earlier job to an unfinished step of its flow,
-// which a status lookup follows. Records about mere attempts are no such links, and nothing is spared once the plan has
-// given up on flows.
+// which a status lookup follows, or because a dead callback may read it. Records about mere attempts are neither.
 func (p *pruningPlan) inOpenFlow(f protocol.Frame) bool {
-	return !p.prunesFlows && p.needs.History(f) && !onlyAttempts(f)
+	isLink := p.spares != noFlows && p.needs.History(f)
+	isPart := p.spares == linksAndParts && p.needs.PartHistory(f)
+	return (isLink || isPart) && !onlyAttempts(f)
 }
 
-// giveUpFlows is called after all records were counted. The records of unfinished flows are spared only while they fit
-// into the allowance, because they could otherwise fill the disk. If they do not fit, it resets the plan to include
-// them and reports true, and the caller counts again. Status lookups of those flows then report an unknown job.
-func (p *pruningPlan) giveUpFlows() bool {
+// spareLess is called after all records were counted. The records of unfinished flows are spared only while they fit
+// into the allowance, because they could otherwise fill the disk. If they do not fit, it resets the plan to spare less
+// and reports true, and the caller counts again. Lookups that need the lost records then report an unknown job.
+func (p *pruningPlan) spareLess() bool {
 	if p.flowBytes <= p.allowance {
 		return false
 	}
+	less := p.spares + 1
 	*p = *newPruningPlan(p.frames, p.needs, p.allowance)
-	p.prunesFlows = true
+	p.spares = less
 	return true
 }
 

@@ -112,6 +112,26 @@ func (k *keptJobs) flows(log *partlog.Log) (map[flow.ID]bool, error) {
 	return flows, nil
 }
 
+// addListedParts keeps the parts that the kept callbacks list in their headers. addSteps would miss a part whose
+// message compaction has removed. It stops once too many are kept.
+func (k *keptJobs) addListedParts(log *storage.Log) error {
+	defer k.sort()
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
+	for _, callback := range slices.Clone(k.jobs) {
+		layout, _ := flow.LayoutOf(c.At(callback).Headers) // a message that is gone lists no part
+		if logread.IsDiskFailure(c.Err) {
+			return c.Err
+		}
+		for _, parts := range layout.Parts {
+			for offset := parts.Base; offset < parts.End && k.few(); offset++ {
+				k.jobs = append(k.jobs, offset)
+			}
+		}
+	}
+	return nil
+}
+
 // addSteps scans the log up to end, and keeps every job and delayed step that belongs to one of flows. They are needed
 // even if they lead nowhere: a callback reads the results of its parts, and the search for a successor reads the
 // messages that were stored with it. It stops once too many are kept.

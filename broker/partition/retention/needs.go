@@ -45,6 +45,7 @@ type Needs struct {
 
 	kept     *keptJobs // jobs and flows; nil = none
 	allFlows bool      // the open flows are not known, so each may be one
+	parts    keptJobs  // the steps that dead callbacks may read after a redrive
 }
 
 // Needs prepares a rewrite, and returns what it must keep; nil if it could not remove enough now. It makes recovery
@@ -76,11 +77,15 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	if err != nil {
 		return nil, err
 	}
-	if n.Batches, err = r.openBatches(); err != nil {
+	var deadCallbacks []uint64
+	if n.Batches, deadCallbacks, err = r.unfinishedBatches(); err != nil {
 		return nil, err
 	}
 	if rewrite == ByKey || rewrite == Pruning {
 		if err := r.addOpenFlows(ctx, n); err != nil {
+			return nil, err
+		}
+		if err := r.addParts(ctx, n, deadCallbacks); err != nil {
 			return nil, err
 		}
 	}
@@ -181,23 +186,28 @@ func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold
 	return pin, holder, err
 }
 
-// openBatches returns, by queue generation, the log index at which each queue's oldest open batch begins. A rewrite
-// keeps the queue's records from there on, because the batch's callback will read the results of its parts.
-func (r *Service) openBatches() (map[uint32]uint64, error) {
+// unfinishedBatches returns the batches whose callbacks may still read the results of their parts. oldest has, by queue
+// generation, the log index at which each queue's oldest open batch begins. A rewrite keeps the queue's records from
+// there on. A batch is closed when its callback dies, so the dead callbacks of queues with retain are listed under the
+// same lock.
+func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, deadCallbacks []uint64, err error) {
 	st, err := r.host.Open()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer st.Unlock()
-	oldest := make(map[uint32]uint64)
+	oldest = make(map[uint32]uint64)
 	for q := range st.Queues() {
 		if offset := q.Flows.Batches.Oldest(); offset != math.MaxUint64 {
 			if oldest[q.Generation], _, err = st.IndexOf(max(offset, r.partLog.Storage.Start())); err != nil {
-				return nil, err
+				return nil, nil, err
 			}
 		}
+		if q.Retains() {
+			deadCallbacks = append(deadCallbacks, q.Flows.Batches.DeadCallbacks()...)
+		}
 	}
-	return oldest, nil
+	return oldest, deadCallbacks, nil
 }
 
 // addOpenFlows makes a rewrite keep the records that lead from an old job to an unfinished step of its flow. If it
@@ -212,12 +222,37 @@ func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
 	return err
 }
 
+// addParts makes a rewrite keep what dead callbacks would read after a redrive. A part can continue in further steps,
+// so that is all steps of their flows. It follows addOpenFlows, which finds out whose letters still wait.
+func (r *Service) addParts(ctx context.Context, n *Needs, deadCallbacks []uint64) error {
+	isOver := func(callback uint64) bool { return !n.allFlows && !n.kept.jobs.overlaps(callback, callback+1) }
+	n.parts = keptJobs{jobs: slices.DeleteFunc(deadCallbacks, isOver), most: maxThinKept}
+	if len(n.parts.jobs) == 0 {
+		return nil
+	}
+	n.parts.sort()
+	flows, err := n.parts.flows(r.partLog)
+	if err != nil {
+		return err
+	}
+	log := r.partLog.Storage
+	if err := n.parts.addListedParts(log); err != nil {
+		return err
+	}
+	return n.parts.addSteps(ctx, log, log.Visible(), flows)
+}
+
 // Message reports whether a thinning must keep a message in [base, end).
 func (n *Needs) Message(base, end uint64) bool { return n.kept.jobs.overlaps(base, end) }
 
 // History reports whether the status of a job that is kept, or of a flow that is open, is read from the record f.
 func (n *Needs) History(f protocol.Frame) bool {
 	return n.kept != nil && n.kept.hasHistoryIn(f) || n.allFlows && IsLink(f)
+}
+
+// PartHistory reports whether a dead callback may read the record f after a redrive.
+func (n *Needs) PartHistory(f protocol.Frame) bool {
+	return len(n.parts.jobs) > 0 && n.parts.hasHistoryIn(f)
 }
 
 // IsLink reports whether the record f ends a job whose work may have continued in another job: a successor, a
@@ -230,4 +265,6 @@ func IsLink(f protocol.Frame) bool {
 
 // Obsolete reports whether a rewrite may drop a control record, or the ticket of a frame that was once delayed. The
 // present state must not depend on it, and no kept job's status may be read from it.
-func (n *Needs) Obsolete(f protocol.Frame) bool { return n.Spent.Record(f) && !n.History(f) }
+func (n *Needs) Obsolete(f protocol.Frame) bool {
+	return n.Spent.Record(f) && !n.History(f) && !n.PartHistory(f)
+}

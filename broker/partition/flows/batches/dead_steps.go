@@ -270,6 +270,19 @@ func (t *Table) CallbackOf(fingerprint uint64) uint64 {
 	return t.dead.byFingerprint[fingerprint].Value.(*equalSteps).steps[0].CallbackOf
 }
 
+// DeadCallbacks returns the offsets of the callbacks that have died and have not been redriven, in no order.
+func (t *Table) DeadCallbacks() (offsets []uint64) {
+	if t == nil {
+		return nil
+	}
+	for offset, s := range t.dead.byOffset {
+		if s.CallbackOf != flow.NoBatch && s.unredriven() > 0 {
+			offsets = append(offsets, offset)
+		}
+	}
+	return offsets
+}
+
 // Fate is what has become of a dead step or a withheld callback.
 type Fate struct {
 	Next      uint64 // the offset at which it continues; 0 = none
