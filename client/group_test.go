@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -488,4 +489,15 @@ func TestGroupNamesAndOptionsAreChecked(t *testing.T) {
 			require.True(t, errors.As(f(), &e))
 		}
 	})
+}
+
+func TestAMemberTellsTheCoordinatorWhetherItSkipsMessages(t *testing.T) {
+	for from, skips := range map[protocol.Position]bool{protocol.Start: false, protocol.End: true} {
+		testenv.Run(t, func(t *testing.T) {
+			conn, _ := enter(t, listenScript(t), client.InitialPosition(from))
+			details, err := kafkawire.GroupDetailsOf(&conn.joined)
+			require.NoError(t, err)
+			require.Equal(t, skips, details.Skips)
+		})
+	}
 }

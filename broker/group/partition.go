@@ -131,6 +131,16 @@ func (g *Group) requestRecord(p *partition) {
 	g.events = append(g.events, e)
 }
 
+// Unrecorded reports whether the logs may still name an owner that has left. A restart would restore it as a member.
+func (g *Group) Unrecorded() bool {
+	if g.stale { // a free partition gets its record only with the next target
+		return true
+	}
+	pending := func(p *partition) bool { return p.state == writing || p.state == failed }
+	hasPending := func(t *topic) bool { return slices.ContainsFunc(t.partitions, pending) }
+	return g.moving > 0 && slices.ContainsFunc(g.topics, hasPending)
+}
+
 // Owned reports that the OWNER records of EventWrites are durable, and that their partitions refuse earlier epochs.
 // A record that the group did not request with this epoch is ignored.
 func (g *Group) Owned(now int64, records ...Grant) []Event {

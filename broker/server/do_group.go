@@ -231,7 +231,13 @@ func doGroupLeave(c *conn, r *request) (message, error) {
 	c.out.mu.Lock()
 	k.ended = true
 	c.out.mu.Unlock()
-	return nil, k.Leave()
+	if err := k.Leave(); err != nil {
+		return nil, err
+	}
+	ctx, done := c.waitContext(r)
+	defer done()
+	c.server.groups.AwaitRecords(ctx, string(r.key))
+	return nil, nil
 }
 
 // commitCall is a COMMIT in progress. It is answered when its last item completes.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
 // memoryGroup is a consumer group: the real coordinator's state machine, and the state that a real broker keeps in its
@@ -123,6 +124,10 @@ func (c *memoryConn) join(h *protocol.Header, name string, args []byte) (Message
 	if err := j.Decode(args); err != nil {
 		return nil, nil, err
 	}
+	details, err := kafkawire.GroupDetailsOf(&j)
+	if err != nil {
+		return nil, nil, err
+	}
 	g, now := c.m.obtainGroup(name), time.Now().UnixNano()
 	for _, topic := range j.Topics {
 		t, err := c.m.obtain(topic, true, c.m.o.Partitions)
@@ -142,7 +147,8 @@ func (c *memoryConn) join(h *protocol.Header, name string, args []byte) (Message
 	c.m.joins++
 	number, k := c.m.joins, &memoryMember{conn: c, id: j.Member, correlation: h.Correlation()}
 	g.members[number] = k
-	events, err := g.machine.Join(now, group.Join{Member: j.Member, Connection: number, Instance: j.Instance, Client: j.Client, Topics: j.Topics,
+	events, err := g.machine.Join(now, group.Join{Member: j.Member, Connection: number, Instance: j.Instance,
+		Client: details.Client, Topics: j.Topics,
 		Session: int64(j.SessionMillis) * int64(time.Millisecond), Patient: j.Flags&protocol.GroupPatient != 0, Returns: j.Flags&protocol.GroupReturns != 0, Held: grantsOf(j.Held)})
 	if err != nil {
 		delete(g.members, number)

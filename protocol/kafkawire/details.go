@@ -28,6 +28,9 @@ type GroupDetails struct {
 	Consumer Consumer `json:"consumer,omitzero"`  // zero unless the member uses Kafka's consumer protocol
 	Named    []int    `json:"named,omitempty"`    // with a pattern: the ascending indexes of the sorted topics that it also names
 	Replaces bool     `json:"replaces,omitempty"` // it is a new process of its instance, in spite of protocol.GroupReturns
+
+	// Skips says that the member does not begin at the start of a partition in which the group has no position.
+	Skips bool `json:"skips,omitempty"`
 }
 
 // AddTo puts the details into a join request. That message cannot gain fields, so they travel as JSON in its Client

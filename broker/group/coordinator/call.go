@@ -93,7 +93,11 @@ func (s *Groups) execute(ctx context.Context, name string, q *kafkawire.GroupCal
 		if err := s.restoreNatives(name); err != nil {
 			return r, err
 		}
-		return decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.remove(now, q.Caller) })
+		r, err = decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.remove(now, q.Caller) })
+		if err == nil && r.Outcome == kafkawire.OK {
+			s.AwaitRecords(ctx, name)
+		}
+		return r, err
 	case kafkawire.Find:
 		if err := s.restoreNatives(name); err != nil {
 			return r, err

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,5 +75,32 @@ func TestOneUserCannotFillTheBoundsOfClassicGroups(t *testing.T) {
 
 		require.False(t, full("other", "e", join))
 		require.False(t, full("other", "e", assign))
+	})
+}
+
+func TestARemovalIsAnsweredWhenItsRosterIsStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slowDisk := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpWrite && strings.Contains(op.Name, meta.RostersFile) {
+				time.Sleep(10 * time.Millisecond)
+			}
+			return nil
+		})
+		b, err := broker.Open(broker.Options{FS: slowDisk, Now: func() int64 { return time.Now().UnixNano() }})
+		require.NoError(t, err)
+		w := &world{b, New(b, nil)}
+		defer func() { require.NoError(t, w.close()) }()
+		ask := func(verb kafkawire.Verb) {
+			own := []kafkawire.Protocol{{Name: "own"}}
+			joining := kafkawire.Joining{Session: time.Minute, Rebalance: time.Minute, Protocols: own}
+			q := kafkawire.GroupCall{Verb: verb, Caller: kafkawire.Caller{Member: 1}, Joining: &joining}
+			_, err := w.execute(t.Context(), "g", &q, nil)
+			require.NoError(t, err)
+		}
+		ask(kafkawire.Join)
+		time.Sleep(time.Second)
+		require.Len(t, w.rosters.Roster("g").Members, 1)
+		ask(kafkawire.Remove)
+		require.Empty(t, w.rosters.Roster("g").Members)
 	})
 }

@@ -45,12 +45,15 @@ type coordinator struct {
 	topics      map[string]knownTopic    // the topics that the machine knows
 	members     map[uint64]*Membership   // by the number of their JOIN
 	late        map[group.Partition]bool // added after the group began in their topics, and without a position yet
+	undecided   map[string]bool          // topics in which it is unknown whether the group has begun
 	awaited     map[string]bool          // deleted topics that members still subscribe to
 	watched     map[string]bool          // the topics for which it is in the groups' watchers
 	queue       []groupEvent
-	used        bool   // it has had members
-	busy        bool   // a goroutine is carrying out events
-	chargedUser string // the user whose share of maxCoordinators it counts against
+	recorded    chan struct{} // closed when the members are durable; nil = nobody waits
+	used        bool          // it has had members
+	skips       bool          // it has had a member with kafkawire.GroupDetails.Skips
+	busy        bool          // a goroutine is carrying out events
+	chargedUser string        // the user whose share of maxCoordinators it counts against
 
 	accounted  int   // its part of the groups' coordinatorBytes
 	due        int64 // the deadline that the groups' timers have
@@ -99,6 +102,9 @@ func (g *coordinator) unlock() {
 	} else if !g.busy {
 		g.drain()
 	}
+	if g.recorded != nil && !g.unrecorded() {
+		g.endRecordWaits()
+	}
 	idle := !g.busy && len(g.members) == 0 && g.machine.Idle() && g.classic.Idle()
 	if idle {
 		g.discard()
@@ -110,6 +116,17 @@ func (g *coordinator) unlock() {
 	case earliest:
 		// This group is now due before all others, so the groups' goroutine must shorten its sleep.
 		g.groups.wakeUp()
+	}
+}
+
+// unrecorded reports whether a restart could bring back a member that has left; mu is held.
+func (g *coordinator) unrecorded() bool { return g.machine.Unrecorded() || g.classic.Unsaved() }
+
+// endRecordWaits wakes the callers of Groups.AwaitRecords; mu is held.
+func (g *coordinator) endRecordWaits() {
+	if g.recorded != nil {
+		close(g.recorded)
+		g.recorded = nil
 	}
 }
 
@@ -145,6 +162,7 @@ func (g *coordinator) discard() {
 		g.groups.expiry.forget(g.name)
 	}
 	g.gone.Store(true)
+	g.endRecordWaits()
 	g.account(0)
 	g.schedule(never)
 	for topic := range g.watched {
@@ -246,8 +264,14 @@ func (g *coordinator) syncTopic(now int64, t *broker.Topic, read snapshot, resto
 func (g *coordinator) noteLate(topic string, states []state, first int) {
 	// The group has begun if it was waiting for the recreated topic, or has both an owner record and a commit in it.
 	began := g.awaited[topic] || slices.ContainsFunc(states, func(s state) bool { return s.Epoch != 0 && s.Committed != offset.None })
-	// A partition that the group already reads may have such a commit, although its leader cannot be asked.
-	began = began || slices.ContainsFunc(states[:first], func(s state) bool { return s.unanswered })
+	// A partition that the group already reads may have such a commit, although its leader cannot be asked. A member
+	// that skips commits where it begins, which may be under way.
+	mayHaveCommit := func(s state) bool { return s.unanswered || g.skips && s.Epoch != 0 }
+	began = began || slices.ContainsFunc(states[:first], mayHaveCommit)
+	// Only partition 0 is certain to have existed when the group began. All others may have been added since.
+	if first == 0 {
+		g.undecided[topic] = !began && len(states) > 1 && states[0].unanswered
+	}
 	delete(g.awaited, topic)
 	for n := first; began && n < len(states); n++ {
 		if !states[n].knows() {
@@ -268,6 +292,9 @@ func (g *coordinator) noteHeld(held []protocol.GroupHeld, read snapshot) {
 		began := slices.ContainsFunc(h.Items, func(p protocol.GroupPartition) bool {
 			return int64(p.Partition) < int64(len(states)) && states[p.Partition].unanswered
 		})
+		if began {
+			delete(g.undecided, h.Topic)
+		}
 		for n := 0; began && n < len(states); n++ {
 			// An unanswered partition may be an old one without a commit, whose history the group must not read.
 			if !states[n].knows() && !states[n].unanswered {
@@ -289,6 +316,7 @@ func (g *coordinator) watch(topic string) {
 func (g *coordinator) await(name string) {
 	g.watch(name)
 	g.awaited[name] = true
+	delete(g.undecided, name)
 	maps.DeleteFunc(g.late, func(at group.Partition, _ bool) bool { return at.Topic == name })
 }
 
@@ -548,7 +576,8 @@ func (g *coordinator) syncEpochs(t *broker.Topic, read snapshot) {
 // newCoordinator makes the coordinator of a group without members.
 func newCoordinator(s *Groups, name string) *coordinator {
 	g := &coordinator{groups: s, name: name, due: never, machine: group.New(name, s.config), topics: make(map[string]knownTopic), members: make(map[uint64]*Membership),
-		late: make(map[group.Partition]bool), awaited: make(map[string]bool), watched: make(map[string]bool)}
+		late: make(map[group.Partition]bool), awaited: make(map[string]bool), watched: make(map[string]bool),
+		undecided: make(map[string]bool)}
 	g.classic.Group = classic.New(0, meta.Roster{})
 	return g
 }

@@ -609,6 +609,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		delete(g.members, k.number)
 		return nil, none, err
 	}
+	g.skips = g.skips || details.Skips
 	// Other members may still be on their way back too, so the groups wait a little longer for them.
 	if returns {
 		g.noteReturn(now)
@@ -699,6 +700,26 @@ func (k *Membership) Leave() error {
 		delete(k.group.members, k.number)
 		return g.Leave(now, k.member, k.number)
 	})
+}
+
+// AwaitRecords precedes the answer to a member's departure. It waits until that is durable, so that neither a restart
+// nor a failover brings the member back. It blocks a connection that heartbeats may share, so it gives up after
+// pollWait, as when a partition has no leader. A member that comes back then expires with its session.
+func (s *Groups) AwaitRecords(ctx context.Context, name string) {
+	g := s.find(name)
+	if g == nil || !g.lock() {
+		return
+	}
+	if g.recorded == nil {
+		g.recorded = make(chan struct{})
+	}
+	recorded := g.recorded
+	g.unlock()
+	select {
+	case <-recorded:
+	case <-time.After(pollWait):
+	case <-ctx.Done():
+	}
 }
 
 // Close reports that the connection has ended. The member has a grace period to rejoin. A second Close, or one after

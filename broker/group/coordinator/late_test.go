@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/storage/offset"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -156,8 +157,13 @@ func (c *splitCluster) Leader(_ uint64, partition uint32) uint64 {
 
 // joinForStarts joins the group g as member 1, and returns the starts of the partitions that it is assigned.
 func joinForStarts(t *testing.T, w *world, flags uint16, held ...protocol.GroupHeld) <-chan protocol.GroupStart {
+	return startsOfJoin(t, w, &protocol.GroupJoin{Flags: flags, Held: held})
+}
+
+// startsOfJoin is joinForStarts for a request, which it completes.
+func startsOfJoin(t *testing.T, w *world, join *protocol.GroupJoin) <-chan protocol.GroupStart {
 	starts := make(chan protocol.GroupStart, 2)
-	join := &protocol.GroupJoin{Member: 1, SessionMillis: 300_000, Topics: []string{"t"}, Flags: flags, Held: held}
+	join.Member, join.SessionMillis, join.Topics = 1, 300_000, []string{"t"}
 	options := MemberOptions{
 		Push: func(p *protocol.GroupPush) {
 			for _, a := range p.Assign {
@@ -212,4 +218,64 @@ func TestAPartitionAddedWhileTheOlderOnesHaveNoLeaderBeginsAtItsStart(t *testing
 			})
 		})
 	}
+}
+
+// withGrownTopic runs test while partition 0 of "t" has no leader. Partition 1 has just been added, and has a message.
+func withGrownTopic(t *testing.T, groupHasBegun bool, test func(t *testing.T, w *world, c *splitCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		now := func() int64 { return time.Now().UnixNano() }
+		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: now, Upkeep: time.Hour})
+		require.NoError(t, err)
+		topic, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}})
+		require.NoError(t, err)
+		c := &splitCluster{}
+		w := &world{b, NewMember(b, nil, c, b.OpenRosters())}
+		defer func() { require.NoError(t, w.close()) }()
+		if groupHasBegun {
+			_, err = own(topic.Partitions()[0], &protocol.OwnerRecord{Group: "g", Epoch: 1}, true)
+			require.NoError(t, err)
+		}
+		topic, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+		require.NoError(t, err)
+		publish(t, topic.Partitions()[1], "first")
+		c.firstIsDown.Store(true)
+		test(t, w, c)
+	})
+}
+
+func TestMembersThatSkipWaitUntilItIsKnownWhetherTheirGroupHasBegun(t *testing.T) {
+	for name, want := range map[string]uint64{"has begun": 0, "is new": offset.None} {
+		t.Run(name, func(t *testing.T) {
+			withGrownTopic(t, name == "has begun", func(t *testing.T, w *world, c *splitCluster) {
+				var join protocol.GroupJoin
+				require.NoError(t, kafkawire.GroupDetails{Skips: true}.AddTo(&join))
+				starts := startsOfJoin(t, w, &join)
+				time.Sleep(time.Minute)
+				require.Empty(t, starts)
+				c.firstIsDown.Store(false)
+				require.Equal(t, want, (<-starts).Committed)
+				require.Equal(t, want, (<-starts).Committed)
+			})
+		})
+	}
+}
+
+func TestMembersThatSkipNothingBeginWhileTheFirstPartitionHasNoLeader(t *testing.T) {
+	withGrownTopic(t, false, func(t *testing.T, w *world, _ *splitCluster) {
+		require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: offset.None}, <-joinForStarts(t, w, 0))
+	})
+}
+
+func TestAPartitionAddedBeforeTheFirstCommitBeginsAtItsStart(t *testing.T) {
+	var c clock
+	b := groupBroker(t, vfs.NewMem(), &c, 1)
+	one := member(t, b, "g", 1, "t")
+	require.NoError(t, kafkawire.GroupDetails{Skips: true}.AddTo(&one.options))
+	one.join()
+	settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 1 })
+	topic, err := b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+	require.NoError(t, err)
+	publish(t, topic.Partitions()[1], "first")
+	settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 2 })
+	require.Equal(t, protocol.GroupStart{Partition: 1, Epoch: 1, Committed: 0}, one.at("t/1"))
 }

@@ -125,8 +125,44 @@ func (g *coordinator) writeRemote(events []groupEvent) {
 		}
 	}
 	for t, list := range byTopic {
-		g.groups.spawn(func() { g.groups.leaders.own(g, t, list) })
+		g.groups.spawn(func() { g.writeOwners(t, list) })
 	}
+}
+
+// writeOwners sends the OWNER records of one topic. A partition's first record settles where the group begins there.
+// So if members would skip messages, all records fail until it is known which partitions are late, and the machine
+// retries them. No member can commit meanwhile, which would make a new group look like one that has begun.
+func (g *coordinator) writeOwners(t *broker.Topic, events []*groupEvent) {
+	if !g.decideLate(t) {
+		for _, e := range events {
+			(&ownerWrite{group: g, topic: t, grant: e.Grant, remote: unknown}).report(errOwnersUnknown)
+		}
+		return
+	}
+	g.mu.Lock()
+	for _, e := range events {
+		e.late = e.late || g.late[e.Grant.Partition]
+	}
+	g.mu.Unlock()
+	g.groups.leaders.own(g, t, events)
+}
+
+// decideLate asks a topic's leaders again if it matters and is unknown whether the group has begun there. It reports
+// whether OWNER records may be written now. No lock is held.
+func (g *coordinator) decideLate(t *broker.Topic) bool {
+	mustWait := func() bool { return g.skips && g.undecided[t.Name()] && g.topics[t.Name()].topic == t }
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !mustWait() {
+		return true
+	}
+	g.mu.Unlock()
+	read := g.groups.snapshot(g.name, t)
+	g.mu.Lock()
+	if mustWait() { // another call may have decided meanwhile
+		g.noteLate(t.Name(), read(t), 0)
+	}
+	return !mustWait()
 }
 
 // remoteStarts returns the grants as the assignments of a push in a cluster. Each needs the group's committed offset,

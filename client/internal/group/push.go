@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -26,6 +27,10 @@ func (m *Member) join() {
 	}
 	if m.everJoined {
 		msg.Flags |= protocol.GroupReturns
+	}
+	if m.cfg.From.Kind != protocol.PositionStart {
+		details := kafkawire.GroupDetails{Client: msg.Client, Skips: true}
+		_ = details.AddTo(&msg) // a string and a flag can always be encoded
 	}
 	m.mu.Lock()
 	if list, all := m.heldPartitions(); all {
