@@ -127,7 +127,13 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 		return report, nil
 	}
 	log.RequestSync()
-	return report, p.partLog.WaitDurable(ctx, index)
+	if err := p.partLog.WaitDurable(ctx, index); err != nil {
+		return report, err
+	}
+	if op == protocol.OpMessageDead {
+		_ = p.jobs.AwaitLetters(ctx, m.Name, m.Offsets) // the action has taken effect, so it must not fail
+	}
+	return report, nil
 }
 
 // refusePart unlocks the queue, with the decisions that locking it has made, and returns the refusal to purge a part of a

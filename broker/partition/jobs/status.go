@@ -38,8 +38,8 @@ func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status,
 
 // LookUp serves JOB_LOOKUP: it returns the status of each requested job, or of the job that has continued its work if
 // the client asks for that. An unfinished job is described from memory. How a job ended is read from the log, and is
-// reported only once it is committed. A job that cannot be found gets an error in its own entry, so that the others are
-// still answered.
+// reported only once it is committed; a death also waits for its letter. A job that cannot be found gets an error in
+// its own entry, so that the others are still answered.
 //
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
 func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Finding, error) {
@@ -86,6 +86,9 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		default:
 			return nil, failed
 		}
+	}
+	if err := x.AwaitLetters(ctx, m.Name, x.recentDeaths(found)); err != nil {
+		return nil, err
 	}
 	return found, x.awaitDecision(ctx, decided)
 }

@@ -54,6 +54,19 @@ func (c *Changes) Note(kind jobwire.ChangeKind, from, to uint64, now int64) {
 	}
 }
 
+// await returns a channel that the next change closes. It starts the recording, from a random cursor, if nobody was
+// watching.
+func (c *Changes) await(now int64) <-chan struct{} {
+	if !c.Watched() {
+		c.next = rand.Uint64()>>2 | 1<<62
+	}
+	c.readAt, c.unread = now, false
+	if c.arrived == nil {
+		c.arrived = make(chan struct{})
+	}
+	return c.arrived
+}
+
 // Watch serves JOB_WATCH, with which a client waits for jobs to end without polling each one. It returns the queue's
 // changes after the client's cursor, and waits up to m.HoldMillis for the first. It does not confirm that this node
 // still leads, because the client then looks up its jobs, which does.
@@ -77,9 +90,8 @@ func (x *Finder) Watch(ctx context.Context, m *jobwire.Watch) (jobwire.Changes, 
 	}
 }
 
-// changesSince returns the queue's changes after a client's cursor, and a channel that the next change closes. It
-// starts the recording of changes if nobody was watching, from a random cursor. A cursor that is too old, or from
-// another recording, gets Missed, and the client must then check all its jobs.
+// changesSince returns the queue's changes after a client's cursor, and a channel that the next change closes. A
+// cursor that is too old, or from another recording, gets Missed, and the client must then check all its jobs.
 func (x *Finder) changesSince(queue string, cursor uint64) (changes jobwire.Changes, arrived <-chan struct{}, err error) {
 	if _, err := x.log.Ready(); err != nil {
 		return changes, nil, err
@@ -90,17 +102,11 @@ func (x *Finder) changesSince(queue string, cursor uint64) (changes jobwire.Chan
 	}
 	defer q.Unlock()
 	c := q.Watch()
-	if !c.Watched() {
-		c.next = rand.Uint64()>>2 | 1<<62
-	}
-	c.readAt, c.unread = q.Now, false
-	if c.arrived == nil {
-		c.arrived = make(chan struct{})
-	}
+	arrived = c.await(q.Now)
 	behind := c.next - cursor
 	changes = jobwire.Changes{Cursor: c.next, Missed: behind > uint64(len(c.list))}
 	if !changes.Missed {
 		changes.List = slices.Clone(c.list[len(c.list)-int(behind):])
 	}
-	return changes, c.arrived, nil
+	return changes, arrived, nil
 }
