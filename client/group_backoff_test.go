@@ -87,8 +87,24 @@ func TestGroupBacksOffWhileAPartitionBreaksItsConnection(t *testing.T) {
 	}
 }
 
-// readDuringFault runs a member while partition 0 fails and partition 1 gets messages, and then ends the fault.
+// readDuringFault is consumeDuringFault with a member of a group.
 func readDuringFault(t *testing.T, b *brokertest.Broker, g *client.Group, fault *partitionFault) {
+	consumeDuringFault(t, b, fault, func(ctx context.Context, reached func(uint32, uint64)) (last error) {
+		for batch, err := range g.Batches(ctx) {
+			if last = err; err == nil {
+				values(batch)
+				reached(batch.Partition(), batch.End())
+			}
+		}
+		return last
+	})
+}
+
+// consumeLoop reads "t" until ctx ends, reports how far it has got, and returns its last error.
+type consumeLoop func(ctx context.Context, reached func(partition uint32, end uint64)) error
+
+// consumeDuringFault runs a loop while partition 0 fails and partition 1 gets messages, and then ends the fault.
+func consumeDuringFault(t *testing.T, b *brokertest.Broker, fault *partitionFault, loop consumeLoop) {
 	c := b.Client()
 	topicOf(t, c, 2)
 	p := producer(t, c)
@@ -102,16 +118,7 @@ func readDuringFault(t *testing.T, b *brokertest.Broker, g *client.Group, fault 
 	var next [2]atomic.Uint64 // the offset after the last batch of each partition
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() {
-		var last error
-		for batch, err := range g.Batches(ctx) {
-			if last = err; err == nil {
-				values(batch)
-				next[batch.Partition()].Store(batch.End())
-			}
-		}
-		ended <- last
-	}()
+	go func() { ended <- loop(ctx, func(partition uint32, end uint64) { next[partition].Store(end) }) }()
 	defer func() {
 		cancel()
 		require.ErrorIs(t, <-ended, context.Canceled)
@@ -204,5 +211,24 @@ func TestGroupKeepsTheRecordsThatArrivedBeforeAReadError(t *testing.T) {
 		_, batch := m.next()
 		require.Equal(t, "t/0:1 [1,2)", batch)
 		m.done()
+	})
+}
+
+func TestReadContinuesBesideAnUnreadableSegment(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var fault partitionFault
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.JournalBytes = -1
+			o.FS = vfs.Fault(o.FS, fault.read)
+		}})
+		reader := b.Client()
+		consumeDuringFault(t, b, &fault, func(ctx context.Context, reached func(uint32, uint64)) (last error) {
+			for rec, err := range reader.Read(ctx, "t", client.From(protocol.Start)) {
+				if last = err; err == nil {
+					reached(rec.Partition, rec.Offset+1)
+				}
+			}
+			return last
+		})
 	})
 }

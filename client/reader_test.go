@@ -397,7 +397,7 @@ func TestReadBacksOffWhileOneOfItsPartitionsKeepsFailing(t *testing.T) {
 			next++
 			testenv.Sleep(after)
 			ended := time.Now()
-			conn.Refuse(failing, &protocol.Error{Code: protocol.Throttled})
+			conn.Refuse(failing, &protocol.Error{Code: protocol.NotLeader})
 			conn = s.Greet()
 			return time.Since(ended)
 		}
@@ -409,6 +409,36 @@ func TestReadBacksOffWhileOneOfItsPartitionsKeepsFailing(t *testing.T) {
 		require.Greater(t, interrupt(0), second, "the pause grows")
 		require.Zero(t, interrupt(4*time.Second), "a later fault is a new one")
 		require.Less(t, interrupt(0), 3*second, "its pauses begin short again")
+	})
+}
+
+func TestReadSubscribesAgainOnlyToAPartitionThatWasRefused(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := listenScript(t)
+		_, c := dial(t, s)
+		ctx, cancel := context.WithCancel(context.Background())
+		r := startReading(ctx, c, "t", client.From(protocol.Start))
+		defer func() {
+			cancel()
+			for range r.events {
+			}
+		}()
+		conn := s.Greet()
+		conn.Open(2) // learns how many there are
+		conn.Open(2)
+		conn.Open(2)
+		_, failing := conn.AwaitSubscribe()
+		conn.Refuse(failing, &protocol.Error{Code: protocol.Throttled})
+		healthy := conn.Subscribe(protocol.SubscribeReply{Stop: protocol.NoStop})
+		conn.Deliver(healthy.Subscription, 0, 1, clienttest.Stored(0, "a"))
+		r.expect(t, "1@0=a")
+		conn.Credit()
+
+		resumed := conn.Subscribe(protocol.SubscribeReply{Stop: protocol.NoStop})
+		credited, _ := conn.Credit()
+		require.Equal(t, resumed.Subscription, credited)
+		conn.Deliver(resumed.Subscription, 0, 1, clienttest.Stored(0, "b"))
+		r.expect(t, "0@0=b")
 	})
 }
 

@@ -5,13 +5,17 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -58,5 +62,35 @@ func TestPagesContinueBesideADamagedPartition(t *testing.T) {
 			cursor = page.Header.Get("Millrace-Cursor")
 		}
 		a.do(getMessages+"?cursor="+cursor).has("code", "CORRUPT")
+	})
+}
+
+func TestPagesContinueBesideAnUnreadableSegment(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var failing atomic.Bool
+		fault := func(op vfs.Op) error {
+			readsLargeMessage := op.Kind == vfs.OpRead && strings.HasSuffix(op.Name, ".wal") && op.Size > 10<<10
+			if readsLargeMessage && failing.Load() {
+				return syscall.EIO
+			}
+			return nil
+		}
+		a := serve(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.JournalBytes = -1
+			o.FS = vfs.Fault(o.FS, fault)
+		}}))
+		a.topic("t", 2)
+		a.ok(postMessages+"?partition=1", strings.Repeat("a", 100<<10))
+		failing.Store(true)
+
+		cursor := "0.0"
+		for range 10 {
+			a.ok(postMessages+"?partition=0", "sound")
+			page := a.ok(getMessages + "?cursor=" + cursor)
+			page.has("*.value", "sound")
+			cursor = page.Header.Get("Millrace-Cursor")
+			testenv.Sleep(3 * time.Second) // the error changes after 15 s
+		}
+		a.do(getMessages+"?cursor="+cursor).has("code", "STORAGE_FAILED")
 	})
 }

@@ -331,7 +331,7 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 		unread = slices.Concat(unread[lead:lead+1], unread[:lead], unread[lead+1:])
 	}
 	r.more = false
-	// Damage is reported last, so that the order does not decide which partitions can be read.
+	// Damage and read errors are reported last, so that the order does not decide which partitions can be read.
 	var damage error
 	for i, s := range unread {
 		p := &r.parts[s.Slot]
@@ -342,7 +342,7 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 			p.quota = max(p.quota, limit-r.count-r.demand(unread[1:], p.quota))
 		}
 		switch err := r.scanPart(ctx, s, intakes[s.Slot], p); {
-		case errors.Is(err, protocol.Corrupt):
+		case isUnreadable(err):
 			damage = cmp.Or(damage, err)
 		case err != nil:
 			return err
@@ -350,6 +350,12 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 		r.more = r.more || r.backlog(s) > 0
 	}
 	return damage
+}
+
+// isUnreadable reports whether the broker has ended a subscription at messages that it cannot read.
+func isUnreadable(err error) bool {
+	return errors.Is(err, protocol.Corrupt) || errors.Is(err, protocol.Throttled) ||
+		errors.Is(err, protocol.StorageFailed)
 }
 
 // chooseLead returns which of n partitions is read first. Only that one is certain to find room in the response, so a

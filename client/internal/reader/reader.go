@@ -139,6 +139,11 @@ type part struct {
 	damage  wire.Damage
 	done    bool
 
+	resubscribe func() // subscribes again on the same connection; nil = no other partition shares that
+	backoff     wire.Backoff
+	failedAt    uint64    // next, when it was last suspended
+	resumeAt    time.Time // while it is suspended
+
 	epoch    uint32 // the log's epoch at the last subscribe
 	lastEnd  uint64 // offset after the last frame received; 0 = none
 	lastTime uint64 // append time of that frame, ns since 1970
@@ -160,6 +165,8 @@ type reader struct {
 	subs    map[uint32]*part // by subscription id on the current connection
 	read    uint64           // number of records read
 	backoff wire.Backoff
+
+	suspended []*part // the partitions that cannot be read now, while the others go on
 
 	interrupted   *part // the partition whose subscription the broker has ended last, until its data arrives again
 	interruptedAt time.Time
@@ -327,19 +334,24 @@ func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.F
 }
 
 // handleEnd handles the error with which the broker ended a partition's subscription. Damaged records are skipped and
-// reported as a CorruptError. After a retriable error, or damage that covers no message, it drops the connection and
-// returns nil, and the reader subscribes again. Any other error ends the read.
+// reported as a CorruptError. After a retriable error, or damage that covers no message, it suspends the partition or
+// drops the connection, and the reader subscribes again. Any other error ends the read.
 func (r *reader) handleEnd(p *part, err error) error {
 	var e *protocol.Error
 	if errors.As(err, &e) && e.Code == protocol.Corrupt {
 		from, to := wire.DamagedRange(e, p.next, p.stop)
 		p.next = to
 		if from == to {
-			r.dropAndWait(err)
+			if !r.suspend(p, err) {
+				r.dropAndWait(err)
+			}
 			return nil
 		}
 		r.disconnect()
 		return &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: from, To: to, Err: err}
+	}
+	if errors.Is(err, protocol.Throttled) && r.suspend(p, err) {
+		return nil
 	}
 	if wire.Retriable(err) {
 		// The first attempt is immediate, as after a change of leader. A lasting fault must not cause a busy loop.

@@ -39,6 +39,7 @@ func (r *reader) fetchPieces() error {
 			r.disconnect() // the next connection includes the new partitions
 			continue
 		}
+		r.resumeDue()
 		// Continue subscribing to the slow partitions that the reader has started without.
 		if _, err := r.connSet.Advance(); err != nil {
 			if err := r.retryUnless(isFinal(err), err); err != nil {
@@ -62,6 +63,7 @@ func (r *reader) fetchPieces() error {
 		select {
 		case <-r.inbox.Wake:
 		case <-r.growthTick:
+		case <-r.nextResume():
 		case <-r.ctx.Done():
 		case <-r.peer.Life.Done():
 		}
@@ -105,9 +107,11 @@ func (r *reader) stopError() error {
 // follows reports whether the reader also reads partitions that are added to the topic.
 func (r *reader) follows() bool { return !r.cfg.One && !r.cfg.Bounded }
 
-// idle reports whether no unfinished partition is subscribed. A bounded read then moves to its next partition.
+// idle reports whether no unfinished partition is subscribed or suspended. A bounded read then moves to its next
+// partition.
 func (r *reader) idle() bool {
-	return !slices.ContainsFunc(r.parts, func(p *part) bool { return p.sub != 0 && !p.done })
+	isSubscribed := func(p *part) bool { return p.sub != 0 && !p.done }
+	return len(r.suspended) == 0 && !slices.ContainsFunc(r.parts, isSubscribed)
 }
 
 // active returns the partitions to subscribe to: all unfinished ones, or only the first of them in a bounded read.
@@ -190,7 +194,7 @@ func (r *reader) disconnect() {
 		return
 	}
 	r.peer.EndStream(r.conn)
-	r.conn, r.inbox = nil, nil
+	r.conn, r.inbox, r.suspended = nil, nil, nil
 	r.pieces, r.at, r.pos = nil, 0, 0
 	for _, p := range r.parts {
 		p.handle, p.sub, p.owed = 0, 0, 0
@@ -227,9 +231,10 @@ func (r *reader) subscribe() error {
 	reading := false
 	for i, p := range active {
 		r.subscribeAfter(p, calls[i], len(active), func() {
-			subscribed = append(subscribed, p)
-			if reading { // a late partition, for which the loop below has already run
+			if reading { // a late or resumed partition, for which the loop below has already run
 				r.giveCredit(p, uint32(p.window))
+			} else {
+				subscribed = append(subscribed, p)
 			}
 		})
 	}
@@ -265,16 +270,24 @@ func (r *reader) subscribeAfter(p *part, open *wire.Call, sharers int, done func
 			return fmt.Errorf("partition %d: %w", p.number, err)
 		}
 		p.handle = opened.Handle
-		r.ifSameLog(p, opened.Epoch, func() {
-			p.epoch = opened.Epoch
-			r.afterSubscribe(p, r.startSubscribe(p, sharers), func(reply protocol.SubscribeReply) error {
-				if !p.started { // the first response fixes the start and stop offsets
-					p.started, p.next, p.stop = true, reply.Start, reply.Stop
-				}
-				done()
-				return nil
+		accept := func(reply protocol.SubscribeReply) error {
+			if !p.started { // the first response fixes the start and stop offsets
+				p.started, p.next, p.stop = true, reply.Start, reply.Stop
+			}
+			done()
+			return nil
+		}
+		subscribe := func() {
+			r.ifSameLog(p, opened.Epoch, func() {
+				p.epoch = opened.Epoch
+				r.afterSubscribe(p, r.startSubscribe(p, sharers), accept)
 			})
-		})
+		}
+		p.resubscribe, p.backoff = nil, r.peer.NewBackoff()
+		if sharers > 1 {
+			p.resubscribe = subscribe
+		}
+		subscribe()
 		return nil
 	})
 }
@@ -360,11 +373,14 @@ func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 }
 
 // afterSubscribe arranges for then to get the decoded response to the SUBSCRIBE k, once that arrives. An error of
-// either gets the partition's number.
+// either gets the partition's number, unless it only suspends the partition.
 func (r *reader) afterSubscribe(p *part, k *wire.Call, then func(protocol.SubscribeReply) error) {
 	r.connSet.After(k, func() error {
 		var reply protocol.SubscribeReply
 		err := k.Err
+		if errors.Is(err, protocol.Throttled) && r.suspend(p, err) {
+			return nil
+		}
 		if err == nil {
 			err = reply.Decode(k.Payload)
 		}
