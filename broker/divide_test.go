@@ -3,6 +3,7 @@ package broker
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -110,4 +111,29 @@ func TestALimitThatIsLoweredDuringARoundKeepsWhatFits(t *testing.T) {
 			require.EqualValues(t, 9, p.PartLog().Start())
 		})
 	}
+}
+
+func TestAFullDiskDividesALargeSegmentOnceForItsAge(t *testing.T) {
+	disk, now := vfs.NewMem(), new(clock)
+	o := at(disk, now)
+	o.Upkeep = -1
+	b := open(t, o)
+	for range 70 {
+		publish(t, obtain(t, b, "t"), strings.Repeat("x", 1<<20-1000))
+		now.ns.Add(hour)
+	}
+	lower := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64((68*time.Hour + time.Minute).Milliseconds())}}
+	_, err := b.Alter("t", lower)
+	require.NoError(t, err)
+	require.NoError(t, b.Close())
+	disk.SetSpace(200<<20, 1<<40) // below the reserve, with room for a rewrite
+	b = open(t, o)
+	p := obtain(t, b, "t")
+	b.Tend(t.Context())
+	for range 3 {
+		b.Runtime().Compactor.Compact(t.Context())
+		now.ns.Add(hour) // one more message ages during each rewrite
+		require.NoError(t, p.Maintain(t.Context()))
+	}
+	require.EqualValues(t, 2, p.PartLog().Start())
 }

@@ -58,7 +58,7 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	if lowered != nil { // the limits are known to be lowered, so any segment is divided
 		usualBytes, usualAge = 0, b.age
 	}
-	if mayBeLowered := !r.ageApplied && r.appender.DiskFull(); mayBeLowered {
+	if mayBeLowered := !r.ageApplied.Load() && r.appender.DiskFull(); mayBeLowered {
 		usualAge = b.age
 	}
 	segments := slices.Collect(r.partLog.Storage.UsageBySegment())
@@ -74,11 +74,12 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	if offset := max(bySize, byAge); offset != 0 {
 		done, err = r.divideAt(ctx, offset, false) // false = a large segment is left to the compactor
 	}
+	appliesAge := usualAge == b.age && !r.partLog.Storage.ClockAhead()
 	if done {
 		r.lowered.CompareAndSwap(lowered, nil)
-		applied := usualAge == b.age && !r.partLog.Storage.ClockAhead()
-		r.ageApplied = r.ageApplied || applied
+		r.ageApplied.CompareAndSwap(false, appliesAge)
 	} else {
+		r.dividesForAge.Store(appliesAge)
 		r.dividesFor.Store(lowered) // which lowering the pending division is for
 	}
 	return !done, err
@@ -249,6 +250,7 @@ func (r *Service) RunDivision(ctx context.Context) (report storage.CompactReport
 	if changed {
 		report.Divided = 1
 		r.lowered.CompareAndSwap(r.dividesFor.Swap(nil), nil) // or each round would divide again for the few messages that have aged meanwhile
+		r.ageApplied.CompareAndSwap(false, r.dividesForAge.Swap(false))
 		r.divided.Store(true)
 		r.host.MaintainSoon()
 	}

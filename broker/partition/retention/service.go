@@ -127,11 +127,12 @@ type Service struct {
 
 	dividesFor atomic.Pointer[bounds] // the value of lowered when the compactor was asked for a division
 
+	ageApplied    atomic.Bool // the age limit was applied inside a segment, so no earlier lowering is left
+	dividesForAge atomic.Bool // the division that waits for the compactor does that
+
 	turn env.LongLock // held during a round; guards the fields below
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never.
 	emptyAt uint64
-	// ageApplied says that a round has applied the age limit inside a segment, so no earlier lowering is left.
-	ageApplied bool
 	// lastEnd is the oldest job that the last round has kept for its outcome, which saves reading it again.
 	lastEnd recentEnd
 	flows   retainedFlows
