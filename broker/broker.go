@@ -133,6 +133,8 @@ type Broker struct {
 
 	stopWatch func() // ends the goroutines of disk
 
+	failedCatchUp atomic.Pointer[failedCall] // the last failure of topicHooks.CatchUp
+
 	closed       atomic.Bool
 	topicWatcher atomic.Pointer[func(name string)]
 	beforeRelay  atomic.Pointer[relayHook]

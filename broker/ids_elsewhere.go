@@ -23,11 +23,14 @@ const (
 	idSearchRetryTimeout = time.Second     // after that pause
 )
 
-// failedSearch is a search for IDs that a partition did not answer.
-type failedSearch struct {
+// failedCall is a call that other nodes did not answer.
+type failedCall struct {
 	at  time.Time
 	err error
 }
+
+// isRecent reports whether there is a failure, and it is too early to try again.
+func (f *failedCall) isRecent() bool { return f != nil && time.Since(f.at) < idSearchPause }
 
 // idSearch asks a node about the partitions that it leads. The ids.Query follows it.
 type idSearch struct {
@@ -41,17 +44,27 @@ type idSearchReply struct {
 	Unasked []uint32 `json:",omitempty"` // those of the search that other nodes lead
 }
 
-// CatchUp implements partition.Topic.
-func (t topicHooks) CatchUp(ctx context.Context) error { return t.broker.catalog.sync(ctx) }
+// CatchUp implements partition.Topic. Just after a failure it fails at once, so that the partitions of a connection do not
+// wait one after another while the metadata has no quorum.
+func (t topicHooks) CatchUp(ctx context.Context) error {
+	if failed := t.broker.failedCatchUp.Load(); failed.isRecent() {
+		return failed.err
+	}
+	err := t.broker.catalog.sync(ctx)
+	if err != nil {
+		t.broker.failedCatchUp.Store(&failedCall{time.Now(), err})
+	}
+	return err
+}
 
 // AskForIDs asks every partition of the topic, with one call to each node that leads any.
 func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 	timeout := idSearchTimeout
 	failed := t.failedSearch.Load()
+	if failed.isRecent() {
+		return ids.Answer{}, failed.err
+	}
 	if failed != nil {
-		if time.Since(failed.at) < idSearchPause {
-			return ids.Answer{}, failed.err
-		}
 		timeout = idSearchRetryTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -67,7 +80,7 @@ func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 		request := leaderRequest{Op: opFindIDs, Partitions: partitions, IDs: idSearch{asker, unasked}, frames: q}
 		reply, err := t.broker.catalog.call(ctx, t.Topic, next, &request)
 		if err != nil {
-			failed = &failedSearch{time.Now(), t.cannotFindIDs(err)}
+			failed = &failedCall{time.Now(), t.cannotFindIDs(err)}
 			t.failedSearch.Store(failed)
 			return all, failed.err
 		}

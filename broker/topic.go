@@ -37,7 +37,7 @@ type Topic struct {
 
 	grown atomic.Pointer[chan struct{}] // closed when partitions are added; nil = nobody has asked for it
 
-	failedSearch atomic.Pointer[failedSearch] // the last search for message IDs in all partitions; nil = it succeeded
+	failedSearch atomic.Pointer[failedCall] // the last search for message IDs in all partitions; nil = it succeeded
 
 	subs   subscriptions
 	labels atomic.Pointer[settingrules.LabelTable] // published under the broker's admin lock
