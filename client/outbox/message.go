@@ -23,6 +23,9 @@ import (
 var messageFields = []string{"id", "key", "key_base64", "value", "value_base64", "headers", "priority", "lane",
 	"at", "delay", "ttl", "max_attempts", "partition"}
 
+// rowPrefix begins every row of this package; see isStoredAsUTF8.
+const rowPrefix = `{"id":`
+
 // encode returns the column for a message that has an ID.
 func encode(m client.Message, now time.Time) (line string, err error) {
 	if err := m.Validate(now); err != nil {
@@ -41,7 +44,7 @@ func encode(m client.Message, now time.Time) (line string, err error) {
 		m.DeliverAt = now.Add(m.Delay)
 	}
 
-	text := recordjson.AppendString([]byte(`{"id":`), []byte(m.ID))
+	text := recordjson.AppendString([]byte(rowPrefix), []byte(m.ID))
 	text = recordjson.AppendContent(append(text, ','), &record)
 	if m.Lane != client.Normal {
 		text = fmt.Appendf(text, `,"priority":%q`, m.Lane)
@@ -56,7 +59,10 @@ func encode(m client.Message, now time.Time) (line string, err error) {
 		text = fmt.Appendf(text, `,"partition":%d`, partition)
 	}
 	// Some drivers, such as pgx, would store UTF-8 unconverted in a database that has another encoding.
-	line = escapeToASCII(string(append(text, '}')))
+	line = string(append(text, '}'))
+	if escaped := escapeToASCII(line); len(escaped) <= maxRowBytes {
+		line = escaped
+	}
 	if len(line) > maxRowBytes {
 		return "", errRowTooLarge(int64(len(line)))
 	}

@@ -1,13 +1,17 @@
 package outbox
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // This file has the relay's SQL.
@@ -111,7 +115,38 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 	if overflows {
 		page = page[:len(page)-1]
 	}
-	return page, nil
+	return page, tx.convertToUTF8(ctx, args[0], page)
+}
+
+// isStoredAsUTF8 reports whether a row needs no conversion from the database's encoding. That is so for ASCII, and for
+// the rows that encode wrote without escapes, as it did up to release 0.9.0: pgx stores their UTF-8 unconverted.
+func isStoredAsUTF8(line []byte) bool {
+	isASCII := !slices.ContainsFunc(line, func(b byte) bool { return b >= utf8.RuneSelf })
+	return isASCII || bytes.HasPrefix(line, []byte(rowPrefix+`"`)) && utf8.Valid(line)
+}
+
+// convertToUTF8 reads those rows again that may have arrived in the database's own encoding.
+func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) error {
+	unconverted := map[int64]*row{}
+	for i := range page {
+		if tx.canConvert && !isStoredAsUTF8(page[i].line) {
+			unconverted[page[i].seq] = &page[i]
+		}
+	}
+	if len(unconverted) == 0 {
+		return nil
+	}
+	query := fmt.Sprintf(`
+		SELECT seq, convert_to(message, 'UTF8') FROM %s
+		WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`, tx.table, tx.seqInList)
+	args := []any{topic, tx.listOf(slices.Collect(maps.Keys(unconverted))), page[0].seq, page[len(page)-1].seq}
+	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
+		return rows.Scan(&r.seq, &r.line)
+	})
+	for _, r := range converted {
+		unconverted[r.seq].line = r.line
+	}
+	return err
 }
 
 // makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With

@@ -31,6 +31,7 @@ type transaction struct {
 	incarnation string // changes with the server, TRUNCATE and RESTART, after which numbers can be used again
 	roundTrip   time.Duration
 	readOnly    bool
+	canConvert  bool // the database has a known encoding other than UTF-8
 }
 
 // work is the content of a transaction.
@@ -87,14 +88,13 @@ func (tx *transaction) begin(ctx context.Context) error {
 		return err
 	}
 	tx.roundTrip = time.Since(started)
-	// The server converts rows to UTF-8, unless it does not know the encoding of its text.
 	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean,
-		CASE WHEN getdatabaseencoding() <> 'SQL_ASCII' THEN set_config('client_encoding', 'UTF8', true) END,
+		getdatabaseencoding() NOT IN ('SQL_ASCII', 'UTF8'),
 		concat(date_part('epoch', pg_postmaster_start_time()), ' ', pg_relation_filenode($1::text::regclass),
 			' ', pg_relation_filenode(pg_get_serial_sequence($1::text, 'seq')::regclass))`
 	var rowSecurity bool
 	answer := tx.conn.QueryRowContext(ctx, query, tx.table)
-	if err := answer.Scan(&rowSecurity, &tx.readOnly, new(sql.NullString), &tx.incarnation); err != nil {
+	if err := answer.Scan(&rowSecurity, &tx.readOnly, &tx.canConvert, &tx.incarnation); err != nil {
 		return explainMissingTable(err)
 	}
 	if rowSecurity {

@@ -16,7 +16,7 @@ import (
 
 // foreignNames look like methods of a client, but belong to Node.js, Python or PostgreSQL.
 var foreignNames = strings.Fields(`exit getTime now astimezone
-	clock_timestamp current_database getdatabaseencoding pg_postmaster_start_time set_config client_encoding`)
+	clock_timestamp current_database getdatabaseencoding pg_postmaster_start_time`)
 
 // nameChecker finds the names in a text that do not exist.
 type nameChecker struct {

@@ -99,7 +99,8 @@ def _encode(message: Outgoing) -> str:
         due = datetime.now(UTC) + timedelta(milliseconds=delay)  # so that the wait in the table is part of the delay
         line.options = {**(line.options or {}), "at": due.isoformat()}
     # The ID comes first, where the index of Django's migration expects it.
-    return '{"id":' + to_ascii_json(id) + "," + line.json().removeprefix("{").rstrip()
+    # The space tells the relay that the row is not from Go, and so is in the database's encoding.
+    return '{"id": ' + to_ascii_json(id) + "," + line.json().removeprefix("{").rstrip()
 
 
 class Polling:

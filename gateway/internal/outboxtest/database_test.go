@@ -165,6 +165,7 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		connection := connectionString(server) + " dbname=" + encoding
 		f := salesFixture(t, connect(t, connection))
 		f.add(message("sales", "k", "é学🙂")) // pgx converts nothing by default
+		f.addLine("sales", `{"id":"as in 0.9.0","key":"k","value":"Á”"}`)
 		f.db = connect(t, connection+" client_encoding=UTF8")
 		f.addLine("sales", `{"key":"k","value":"É»"}`) // in LATIN1 and WIN1252, its bytes are also valid UTF-8
 		f.addLine("sales", `{"value":1,"\u20ac\u3042":1}`) // its refusal quotes characters that the database lacks
@@ -172,7 +173,7 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		f.db = connect(t, connection)
 		f.relay(defaults)
 		f.awaitRows("sales", 0, 1)
-		require.Equal(t, []string{"é学🙂", "É»"}, f.values("sales"), encoding)
+		require.Equal(t, []string{"é学🙂", "Á”", "É»"}, f.values("sales"), encoding)
 	}
 }
 
