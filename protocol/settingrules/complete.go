@@ -72,8 +72,8 @@ func CompleteTopic(current, declared, defaults protocol.TopicSettings) protocol.
 	for _, s := range undeclaredInTopic(current, declared, defaults) {
 		reset := protocol.Setting{ID: s.ID, Value: valueOrDefault(defaults, s.ID)}
 		// Any cleanup is assumed, because the change may set another.
-		removes := removesMore(reset, s.Value, protocol.CleanupDelete|protocol.CleanupCompact)
-		if !removes && !protectsLess(reset, s.Value) && !placesMessages(s.ID) {
+		isRisky := Risky(reset, s.Value, protocol.CleanupDelete|protocol.CleanupCompact)
+		if !isRisky && !placesMessages(s.ID) {
 			change = append(change, reset)
 		}
 	}
@@ -163,18 +163,6 @@ func undeclaredInTopic(current, declared, defaults protocol.TopicSettings) (list
 		}
 	}
 	return list
-}
-
-// protectsLess reports whether changing a topic's setting from the value old lets a message be lost or stored twice
-// although its publish has succeeded.
-func protectsLess(change protocol.Setting, old uint64) bool {
-	switch change.ID {
-	case protocol.SettingDurability, protocol.SettingIDWindow, protocol.SettingDestination, protocol.SettingRequireMatch:
-		return change.Value < old
-	case protocol.SettingReplicaAck:
-		return change.Value > old // from quorum to leader
-	}
-	return false
 }
 
 // placesMessages reports whether a setting of topics decides in which partitions or on which nodes messages are.

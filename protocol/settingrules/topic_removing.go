@@ -1,6 +1,9 @@
 package settingrules
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settings"
+)
 
 // Removing names those of the changes after which a topic removes messages that it would have kept.
 func Removing(before, changes protocol.TopicSettings) []string {
@@ -15,34 +18,24 @@ func Removing(before, changes protocol.TopicSettings) []string {
 	return names
 }
 
-func valueOrDefault(settings protocol.TopicSettings, id protocol.SettingID) uint64 {
-	if value, ok := settings.Get(id); ok {
+func valueOrDefault(list protocol.TopicSettings, id protocol.SettingID) uint64 {
+	if value, ok := list.Get(id); ok {
 		return value
 	}
 	return id.Spec().Default
 }
 
+// Risky reports whether changing a setting of a topic or queue from the value old can do harm. A topic's cleanup
+// decides whether some of its settings matter.
+func Risky(change protocol.Setting, old uint64, cleanup protocol.Cleanup) bool {
+	risk := settings.Of(change.ID).Risk
+	matters := uint64(cleanup)&risk.Cleanup == risk.Cleanup
+	return matters && risk.Threatens(old, change.Value)
+}
+
 // removesMore reports whether changing a setting from the value old makes a topic with that cleanup keep less.
 func removesMore(change protocol.Setting, old uint64, cleanup protocol.Cleanup) bool {
-	deletes := cleanup&protocol.CleanupDelete != 0
-	compacts := cleanup&protocol.CleanupCompact != 0
-	lowersLimit := change.Value != 0 && (old == 0 || change.Value < old) // 0 means no limit
-
-	switch change.ID {
-	case protocol.SettingRetention, protocol.SettingRetentionBytes:
-		return deletes && lowersLimit
-	case protocol.SettingTTL, protocol.SettingArchiveRetention, protocol.SettingArchiveBytes:
-		return lowersLimit
-	case protocol.SettingDeleteRetention, protocol.SettingMinCompactionLag:
-		return compacts && change.Value < old
-	case protocol.SettingCleanup:
-		return change.Value&^old != 0 // it adds delete or compact
-	case protocol.SettingRetentionPolicy:
-		return deletes && old == uint64(protocol.RetainInterest) && change.Value != old
-	case protocol.SettingArchive:
-		return old != 0 && change.Value == 0
-	}
-	return false
+	return settings.Of(change.ID).Risk.Harm == settings.Removes && Risky(change, old, cleanup)
 }
 
 // Stricter says which of a topic's rules remove existing messages after a change.

@@ -21,6 +21,7 @@ type Row struct {
 	Text     string // for help and the reference
 	Warning  string // the console shows it before a change; optional
 	Flag     string // on the command line, if the name is taken there; optional
+	Risk     Risk   // which changes can do harm; optional
 
 	// Tagged says that only clients with FeatureTagged are shown the setting. Every new setting needs it.
 	Tagged bool
