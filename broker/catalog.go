@@ -425,7 +425,7 @@ func (b standalone) admitTopic(name string, s *Settings, why purpose) error {
 	} else if !errors.Is(err, code.ErrUnknownTopic) {
 		return err
 	}
-	return cmp.Or(b.checkTopicLimit(why), b.checkRoomFor(s.Partitions, why))
+	return cmp.Or(b.checkTopicLimit(1, why), b.checkRoomFor(s.Partitions, why))
 }
 
 // undo removes the directory of a topic whose creation has failed with err, and returns the error for the client. If
@@ -460,6 +460,9 @@ func (b *Broker) removeLeftovers() {
 
 // checkRoomFor returns QUOTA unless n more partitions fit in the limit.
 func (b standalone) checkRoomFor(n int, why purpose) error {
+	if n == 0 { // the limit may have been lowered below the present number
+		return nil
+	}
 	return b.checkPartitionLimit(int(b.counts.partitions.Load())+n, why)
 }
 
@@ -471,10 +474,11 @@ func (b *Broker) checkPartitionLimit(total int, why purpose) error {
 	return nil
 }
 
-// checkTopicLimit checks that one more topic fits.
-func (b *Broker) checkTopicLimit(why purpose) error {
-	if n, most := int(b.counts.topicCount.Load()), why.limit(b.live.Load().Topics); n >= most {
-		return &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
+// checkTopicLimit checks that some more topics fit.
+func (b *Broker) checkTopicLimit(more int, why purpose) error {
+	if total, most := int(b.counts.topicCount.Load())+more, why.limit(b.live.Load().Topics); total > most {
+		return &protocol.Error{Code: protocol.Quota, Detail: "topics",
+			Actual: uint64(total), Limit: uint64(most), Setting: "limits.topics"}
 	}
 	return nil
 }
@@ -482,16 +486,20 @@ func (b *Broker) checkTopicLimit(why purpose) error {
 // CheckRoom returns the error that the limits on topics and partitions would give if the topic were created with these
 // settings, or altered to them, or else that of CheckRerouting. It changes nothing.
 func (b *Broker) CheckRoom(topic string, settings protocol.TopicSettings) error {
-	s, err := catalog.SettingsOf(settings, b.topicDefaults())
+	t, exists := b.topics.get(topic)
+	base := b.topicDefaults()
+	if exists {
+		base = t.Settings().List()
+	}
+	s, err := catalog.SettingsOf(settings, base)
 	if err != nil {
 		return err
 	}
 	total := int(b.counts.partitions.Load()) + s.Partitions
-	t, exists := b.topics.get(topic)
 	if !exists {
-		return cmp.Or(b.checkTopicLimit(forClients), b.checkPartitionLimit(total, forClients))
+		return cmp.Or(b.checkTopicLimit(1, forClients), b.checkPartitionLimit(total, forClients))
 	}
-	if _, set := settings.Get(protocol.SettingPartitions); !set {
+	if s.Partitions <= t.Settings().Partitions {
 		return t.CheckRerouting(settings)
 	}
 	return cmp.Or(b.checkPartitionLimit(total-t.Settings().Partitions, forClients), t.CheckRerouting(settings))

@@ -6,9 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -51,7 +51,7 @@ func TestAQueueIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 		_, err := b.CreateSubscription(t.Context(), "t", group(name), 0)
 		return err
 	}
-	for i := range meta.MaxSubscriptions {
+	for i := range settingrules.MaxQueues {
 		require.NoError(t, create(strconv.Itoa(i)))
 	}
 	require.ErrorIs(t, create("more"), protocol.Quota)

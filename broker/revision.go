@@ -54,17 +54,10 @@ func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.Subscrip
 
 // redefineSubscription is alterSubscription for a complete declaration, which can also remove stored settings.
 func (t *Topic) redefineSubscription(ctx context.Context, s *subscription, declared *protocol.SubscriptionSpec) error {
-	if err := settingrules.CheckNewFilter(s.spec.Match, declared.Match); err != nil {
-		return err
-	}
-	next := s.spec
-	next.Settings = settingrules.SettingsAfterComplete(t.name, &s.spec, declared)
-	next.DeadLetter, next.Match = declared.DeadLetter, declared.Match
-	next, err := t.complete(&next)
+	next, err := t.queueRules().ChangedQueue(&s.spec, declared, true)
 	if err != nil {
 		return err
 	}
-	next.Settings = next.Settings.WithPaused(s.spec.Settings.Paused())
 	return t.broker.catalog.alterSubscription(ctx, t, s, next, true)
 }
 

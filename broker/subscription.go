@@ -13,17 +13,14 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/match"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
-	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // A subscription is what users call a queue. Its generation is a number that tells it from earlier queues of the same
@@ -170,48 +167,8 @@ func (t *Topic) createIfMissing(ctx context.Context, spec *protocol.Subscription
 	return err == nil, err
 }
 
-// complete validates spec and returns the full definition to store, with the default settings and dead-letter topic
-// filled in. It refuses what the cluster's feature level does not allow yet.
-//
-// Errors: protocol.BadRequest, BadName.
-func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.SubscriptionSpec, error) {
-	full := *spec
-	if err := full.Check(); err != nil {
-		return full, err
-	}
-	// Whether a queue is paused is not part of its definition.
-	full.Settings = spec.Settings.WithPaused(false)
-	for i := range protocol.QueueSettings {
-		id := protocol.QueueSettings[i].ID
-		if _, named := protocol.TopicSettings(spec.Settings).Get(id); !named && !settings.Of(id).AsNamed {
-			full.Settings = append(full.Settings, protocol.Setting{ID: id, Value: spec.Settings.Get(id)})
-		}
-	}
-	if err := settingrules.CheckQueue(full.Name, full.Settings, t.Settings().TTL); err != nil {
-		return full, err
-	}
-	if full.Match == protocol.NoFilter {
-		full.Match = ""
-	}
-	if full.Match != "" {
-		full.Match = match.Stored(full.Match)
-		if err := settingrules.CheckFilter(full.Name); err != nil {
-			return full, err
-		}
-	}
-	// Most settings are stored only while they are in use.
-	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return settings.Of(s.ID).Omitted(s.Value) })
-	slices.SortFunc(full.Settings, func(a, b protocol.Setting) int { return cmp.Compare(a.ID, b.ID) })
-	full.DeadLetter = cmp.Or(full.DeadLetter, settingrules.DefaultDeadLetter(t.name))
-	switch {
-	case full.DeadLetter == t.name:
-		return full, &protocol.Error{Code: protocol.BadRequest, Detail: "the dead letters of topic " + t.name + " cannot go to the same topic", Setting: "dead_letter"}
-	case full.DeadLetter != protocol.NoDeadLetter:
-		if err := cmp.Or(protocol.ValidClientTopic(full.DeadLetter), kafkawire.RefuseConfigTopic(full.DeadLetter)); err != nil {
-			return full, fmt.Errorf("dead letters: %w", err)
-		}
-	}
-	return full, nil
+func (t *Topic) queueRules() settingrules.QueueTopic {
+	return settingrules.QueueTopic{Name: t.name, TTL: t.Settings().TTL}
 }
 
 // checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with.
@@ -228,10 +185,7 @@ func (t *Topic) checkQueuesAllow(ttl time.Duration) error {
 
 // createSubscription creates a subscription with the defaults that spec omits. It is called within an edit.
 func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
-	if err := settingrules.CheckNewFilter("", spec.Match); err != nil {
-		return err
-	}
-	full, err := t.complete(spec)
+	full, err := t.queueRules().NewQueue(spec)
 	if err != nil {
 		return err
 	}
@@ -245,8 +199,8 @@ func (t *Topic) createSubscription(ctx context.Context, spec *protocol.Subscript
 // record, and removes the records again if one fails. Partitions that are unavailable get the subscription when they
 // return.
 func (b standalone) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) (err error) {
-	if n := len(t.subs.byName); n >= meta.MaxSubscriptions {
-		return &protocol.Error{Code: protocol.Quota, Detail: "queues of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
+	if err := settingrules.CheckQueueCount(t.name, len(t.subs.byName)+1); err != nil {
+		return err
 	}
 	// Pause compaction until this function returns, when the new queue protects its messages.
 	for _, p := range t.Partitions() {
@@ -419,18 +373,10 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 // alterSubscription merges changes into the current definition of s, and stores the result. Settings that changes omits
 // keep their values, and so does a pause. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
-	if err := settingrules.CheckNewFilter(s.spec.Match, changes.Match); err != nil {
-		return err
-	}
-	next := s.spec
-	next.Settings = settingrules.ApplyToQueue(s.spec.Settings, changes.Settings)
-	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)
-	next.Match = cmp.Or(changes.Match, next.Match)
-	next, err := t.complete(&next)
+	next, err := t.queueRules().ChangedQueue(&s.spec, changes, false)
 	if err != nil {
 		return err
 	}
-	next.Settings = next.Settings.WithPaused(s.spec.Settings.Paused())
 	return t.broker.catalog.alterSubscription(ctx, t, s, next, changes.Match != "")
 }
 

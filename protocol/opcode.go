@@ -13,6 +13,7 @@ const (
 	OpClose Opcode = 0x04
 
 	OpPreflight Opcode = 0x05
+	OpRehearse  Opcode = 0x07
 
 	OpTopicCreate   Opcode = 0x10
 	OpTopicAlter    Opcode = 0x11

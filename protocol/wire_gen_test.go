@@ -180,6 +180,7 @@ func declaredMessages() map[string]message {
 		"RecordTimesPage":       new(kafkawire.RecordTimesPage),
 		"Preflight":             new(rpc.Preflight),
 		"PreflightReply":        new(rpc.PreflightReply),
+		"Rehearsal":             new(rpc.Rehearsal),
 		"SchemaPut":             new(schemawire.Put),
 		"SchemaGet":             new(schemawire.Get),
 		"SchemaInfo":            new(schemawire.Info),
@@ -375,6 +376,7 @@ func FuzzRecordTimes(f *testing.F)           { fuzzMessage(f, "RecordTimes") }
 func FuzzRecordTimesPage(f *testing.F)       { fuzzMessage(f, "RecordTimesPage") }
 func FuzzPreflight(f *testing.F)             { fuzzMessage(f, "Preflight") }
 func FuzzPreflightReply(f *testing.F)        { fuzzMessage(f, "PreflightReply") }
+func FuzzRehearsal(f *testing.F)             { fuzzMessage(f, "Rehearsal") }
 func FuzzSchemaPut(f *testing.F)             { fuzzMessage(f, "SchemaPut") }
 func FuzzSchemaGet(f *testing.F)             { fuzzMessage(f, "SchemaGet") }
 func FuzzSchemaInfo(f *testing.F)            { fuzzMessage(f, "SchemaInfo") }

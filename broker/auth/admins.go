@@ -9,8 +9,8 @@ import (
 // AdminUsers yields the users with the role admin, in no order.
 func (t *Table) AdminUsers() iter.Seq[*User] {
 	return func(yield func(*User) bool) {
-		for _, u := range t.users.all() {
-			if u.Roles&access.RoleAdmin != 0 && !yield(u) {
+		for _, u := range t.adminUsers.all() {
+			if !yield(u) {
 				return
 			}
 		}

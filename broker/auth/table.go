@@ -45,6 +45,8 @@ type Table struct {
 	rules  []access.Rule
 	topics cowMap[string]
 
+	adminUsers cowMap[*User] // every change checks them, and must not scan all users for that
+
 	iterations    iterationCounts
 	iterations512 iterationCounts
 	onlySHA512    int // users whose password has no keys for SCRAM-SHA-256
@@ -143,6 +145,11 @@ func (t *Table) setUser(name string, u *User) {
 		}
 	}
 	t.users.set(name, u)
+	if u != nil && u.Roles&access.RoleAdmin != 0 {
+		t.adminUsers.set(name, u)
+	} else if t.adminUsers.get(name) != nil {
+		t.adminUsers.set(name, nil)
+	}
 	if u != nil {
 		t.count(u, 1)
 		for _, k := range u.Tokens {

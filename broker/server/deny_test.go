@@ -179,7 +179,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(byKey, protocol.OpSubscriptionActivity, protocol.OpSubscriptionHistory)
 		classify(byKey, protocol.OpSubscriptionListPartial, protocol.OpSubscriptionShowPartial)
 		classify(filtersFaults, protocol.OpOverview, protocol.OpGroupActivity, protocol.OpUnavailable) // TestOverviewShowsOnlyWhatTheUserMayDescribe
-		classify(reachesNoTopic, protocol.OpOverviewHistory, protocol.OpPreflight, protocol.OpBind)
+		classify(reachesNoTopic, protocol.OpOverviewHistory, protocol.OpPreflight, protocol.OpRehearse, protocol.OpBind)
 		classify(forAdmins, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines, protocol.OpUserPut,
 			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLList, protocol.OpACLDelete, protocol.OpACLCheck)
 		classify(forAdmins, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpScramList, protocol.OpACLEdit, protocol.OpRuleChange, protocol.OpRuleList, protocol.OpRuleCheck)

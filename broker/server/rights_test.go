@@ -92,6 +92,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpDeadLetterList:       {key: "t", args: &protocol.Peek{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpBind:                 {own: true, args: &binding.Request{}},
 		protocol.OpPreflight:            {own: true, args: &rpc.Preflight{}},
+		protocol.OpRehearse:             {own: true, args: &rpc.Rehearsal{}},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpScheduleRead:         {key: "t", args: &jobwire.DelayedRead{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &settingrules.LabelChange{Name: "g"}, also: group(protocol.RightCreate)},

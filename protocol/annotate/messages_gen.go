@@ -1422,6 +1422,17 @@ var Messages = []MessageSpec{
 			{"serial", "u64", "", "", nil},
 		}},
 	}},
+	{"Rehearsal", "PREFLIGHT for one of several requests that a client plans to send; a refusal is the one that the request would get. It also checks the limits that the requests reach only together, whether the leaders let a TOPIC_ALTER move keys, and whether a USER_PUT or an adding RULE_CHANGE would lock out the caller's certificate. It reserves nothing", []MessageField{
+		{"request", "preflight", "", "", nil},
+		{"totalTopics", "u32", "", "of this request and the earlier ones; zero if this one adds nothing", nil},
+		{"totalPartitions", "u32", "", "new partitions", nil},
+		{"totalQueues", "u32", "", "new queues, counted once for each partition", nil},
+		{"totalSchemaBytes", "u32", "", "by which the stored versions of schemas grow", nil},
+		{"topicTopics", "u32", "", "the part of that in the topic of the key", nil},
+		{"topicPartitions", "u32", "", "new partitions", nil},
+		{"topicQueues", "u32", "", "new queues, counted once for each partition", nil},
+		{"topicSchemaBytes", "u32", "", "by which the stored versions of schemas grow", nil},
+	}},
 	{"RemovalPreview", "asks what the limits of retention and of the archive remove from a partition once some settings have changed", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"settings", "settings", "", "as in TOPIC_ALTER", nil},

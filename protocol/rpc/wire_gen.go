@@ -60,3 +60,39 @@ func (m *PreflightReply) decode(r *protocol.Fields) {
 	m.ClusterRights = access.Rights(r.U16())
 	m.Obstacle = r.Str()
 }
+
+// AppendTo appends the message to dst.
+func (m *Rehearsal) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Rehearsal) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("REHEARSE")
+}
+
+func (m *Rehearsal) appendTo(dst []byte) []byte {
+	dst = m.Request.appendTo(dst)
+	dst = binary.BigEndian.AppendUint32(dst, m.Total.Topics)
+	dst = binary.BigEndian.AppendUint32(dst, m.Total.Partitions)
+	dst = binary.BigEndian.AppendUint32(dst, m.Total.Queues)
+	dst = binary.BigEndian.AppendUint32(dst, m.Total.SchemaBytes)
+	dst = binary.BigEndian.AppendUint32(dst, m.InTopic.Topics)
+	dst = binary.BigEndian.AppendUint32(dst, m.InTopic.Partitions)
+	dst = binary.BigEndian.AppendUint32(dst, m.InTopic.Queues)
+	dst = binary.BigEndian.AppendUint32(dst, m.InTopic.SchemaBytes)
+	return dst
+}
+
+func (m *Rehearsal) decode(r *protocol.Fields) {
+	*m = Rehearsal{}
+	m.Request.decode(r)
+	m.Total.Topics = r.U32()
+	m.Total.Partitions = r.U32()
+	m.Total.Queues = r.U32()
+	m.Total.SchemaBytes = r.U32()
+	m.InTopic.Topics = r.U32()
+	m.InTopic.Partitions = r.U32()
+	m.InTopic.Queues = r.U32()
+	m.InTopic.SchemaBytes = r.U32()
+}

@@ -20,6 +20,16 @@ const (
 	MaxClusterBytes = 16 << 20                  // of all versions of all topics of a cluster
 )
 
+// CheckClusterBytes refuses that size of all schemas of a cluster.
+func CheckClusterBytes(total int) error {
+	if total <= MaxClusterBytes {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Quota, Detail: "bytes of all versions of the cluster's schemas",
+		Actual: uint64(total), Limit: MaxClusterBytes, Setting: "schema_bytes_cluster",
+		Hint: "removing a topic's schema also removes its old versions"}
+}
+
 // Compile returns a document in UTF-8 without white space, and its compiled form. The document may be any text file.
 //
 // Errors: protocol.BadRequest, TooLarge.

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 func TestANodeIsRemovedAtTheLimitOfNodes(t *testing.T) {
@@ -26,7 +27,7 @@ func TestAQueueOfAClusterIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 		_, err := s.Apply(&Command{CreateSubscription: &CreateSubscription{Topic: 1, Spec: protocol.SubscriptionSpec{Name: name}}})
 		return err
 	}
-	for i := range MaxSubscriptions {
+	for i := range settingrules.MaxQueues {
 		require.NoError(t, subscribe(strconv.Itoa(i)))
 	}
 	require.ErrorIs(t, subscribe("more"), protocol.Quota)

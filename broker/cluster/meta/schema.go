@@ -25,11 +25,7 @@ func (s *State) checkSchemaGrowth(bytes int) error {
 	for _, each := range s.byID {
 		total += schemawire.History(each.Schemas).Size()
 	}
-	if total > schemawire.MaxClusterBytes {
-		return &protocol.Error{Code: protocol.Quota, Detail: "bytes of all versions of the cluster's schemas", Actual: uint64(total), Limit: schemawire.MaxClusterBytes,
-			Setting: "schema_bytes_cluster", Hint: "removing a topic's schema also removes its old versions"}
-	}
-	return nil
+	return schemawire.CheckClusterBytes(total)
 }
 
 // minDurability is the topic's setting durability.

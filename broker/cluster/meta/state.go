@@ -12,11 +12,10 @@ import (
 
 // Limits of the state.
 const (
-	MaxSubscriptions = 1000   // of one topic
-	MaxOrigins       = 10_000 // of one topic; more are replaced by AnyOrigin
-	AnyOrigin        = "*"
-	MaxNodes         = 64
-	MaxVoters        = 5 // of the metadata group; the other members are learners
+	MaxOrigins = 10_000 // of one topic; more are replaced by AnyOrigin
+	AnyOrigin  = "*"
+	MaxNodes   = 64
+	MaxVoters  = 5 // of the metadata group; the other members are learners
 
 	maxTombstones = 100_000 // the oldest is forgotten
 	maxRequests   = 4096    // proposals that are recognized when they are repeated

@@ -187,8 +187,8 @@ func (c *CreateSubscription) apply(t *Topic) error {
 	if t.Subscription(c.Spec.Name) != nil {
 		return refuse(protocol.Exists, "queue %s of topic %s", c.Spec.Name, t.Name)
 	}
-	if n := len(t.Subscriptions); n >= MaxSubscriptions {
-		return &protocol.Error{Code: protocol.Quota, Detail: "queues of topic " + t.Name, Actual: uint64(n) + 1, Limit: MaxSubscriptions, Setting: "subscriptions"}
+	if err := settingrules.CheckQueueCount(t.Name, len(t.Subscriptions)+1); err != nil {
+		return err
 	}
 	t.Generation++
 	t.Subscriptions = append(slices.Clip(t.Subscriptions), Subscription{Generation: t.Generation, Created: c.Created, Spec: c.Spec, Starts: c.Starts})

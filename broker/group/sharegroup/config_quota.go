@@ -3,7 +3,6 @@ package sharegroup
 import (
 	"maps"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -19,7 +18,7 @@ func cost(set settingrules.Labels) (n int) {
 	for name, value := range set {
 		n += len(name) + len(value)
 	}
-	return max(n, settingrules.MaxTopicLabelBytes/meta.MaxSubscriptions)
+	return max(n, settingrules.MaxTopicLabelBytes/settingrules.MaxQueues)
 }
 
 // charge checks that a user has room to store the configs set for the group name, and returns them with userLabel

@@ -96,22 +96,40 @@ func (b *Budget) FitsNewTopic(bytes int64) bool { return bytes <= allowance(Part
 
 // Admit is Account.Admit for a whole topic. A topic that does not exist yet has the ID NoTopic.
 func (b *Budget) Admit(topicID uint64, name string, kind Kind, bytes int64) error {
-	var held int64
-	b.mu.Lock()
-	if t := b.topics[topicID]; t != nil && topicID != NoTopic {
-		held = t.held(kind)
-	}
-	b.mu.Unlock()
+	held := b.heldBy(topicID, kind)
 	return b.admit(kind, name, bytes, held, allowance(kind, held, b.Free()))
 }
 
-// admit returns nil if bytes more fit between what the topic holds and what it is allowed. Otherwise it counts the
-// refusal, and returns a QUOTA error with both numbers.
+// Foresee returns what Admit would, once other topics have grown by the bytes elsewhere. It counts no refusal.
+func (b *Budget) Foresee(topicID uint64, name string, kind Kind, bytes, elsewhere int64) error {
+	held := b.heldBy(topicID, kind)
+	return checkFit(kind, name, bytes, held, allowance(kind, held, b.Free()-elsewhere))
+}
+
+func (b *Budget) heldBy(topicID uint64, kind Kind) int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if t := b.topics[topicID]; t != nil && topicID != NoTopic {
+		return t.held(kind)
+	}
+	return 0
+}
+
+// admit is checkFit that counts a refusal.
 func (b *Budget) admit(kind Kind, topic string, bytes, held, allowed int64) error {
+	err := checkFit(kind, topic, bytes, held, allowed)
+	if err != nil {
+		b.NoteRefusal(kind)
+	}
+	return err
+}
+
+// checkFit returns nil if bytes more fit between what the topic holds and what it is allowed, and otherwise a QUOTA
+// error with both numbers.
+func checkFit(kind Kind, topic string, bytes, held, allowed int64) error {
 	if bytes <= 0 || bytes <= allowed-held {
 		return nil
 	}
-	b.NoteRefusal(kind)
 	err := Refusal(kind, topic)
 	if kind.isStructure() {
 		err.Detail += "; bytes of the topic's partitions, queues and groups"

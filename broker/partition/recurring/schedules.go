@@ -56,7 +56,7 @@ func (s *Service) put(ctx context.Context, spec *cronwire.Spec, declared uint64,
 			violations = nil
 			return nil, nil
 		}
-		if err := s.checkSize(spec); err != nil {
+		if err := cron.CheckSize(spec, uint64(s.log.Topic.Settings().MaxMessageBytes)); err != nil {
 			return nil, err
 		}
 		r, reply.Created, err = t.Put(&owned, max(declared, inForce), now)
@@ -71,13 +71,6 @@ func (s *Service) put(ctx context.Context, spec *cronwire.Spec, declared uint64,
 		return r, err
 	})
 	return reply, s.schema.Conclude(violations, err)
-}
-
-func (s *Service) checkSize(spec *cronwire.Spec) error {
-	if size, limit := uint64(cron.MessageSize(spec)), uint64(s.log.Topic.Settings().MaxMessageBytes); size > limit {
-		return &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
-	}
-	return nil
 }
 
 // Pause pauses or resumes a recurring schedule and waits for the commit.

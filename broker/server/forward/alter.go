@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/leadercall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // reroutingTimeout bounds the wait for the leaders' answers about keys and message IDs.
@@ -13,29 +14,49 @@ const reroutingTimeout = 2 * Patience
 // AlterGrowsWithIDs in the flags of a TOPIC_ALTER between nodes passes on the sender's Options.GrowsWithIDs.
 const AlterGrowsWithIDs uint16 = 1
 
-// topicAlter executes TOPIC_ALTER. More partitions or another key_hash send keys and message IDs to other partitions,
-// so it first asks the leaders whether that does harm. It cannot if the change sets id_window to 0, and nothing in the topic
-// depends on keys.
+// topicAlter executes TOPIC_ALTER.
 func (q *request) topicAlter() (Result, error) {
+	if err := q.checkAlter(); err != nil {
+		return Result{}, err
+	}
+	return q.topicChange()
+}
+
+// rehearse executes REHEARSE. This node answers first, because that checks the caller's rights.
+func (q *request) rehearse() (Result, error) {
+	var m rpc.Rehearsal
+	if err := m.Decode(q.Args); err != nil {
+		return Result{}, err
+	}
+	Refresh(q.ctx, q.cluster)
+	result, err := q.local()
+	if err != nil || m.Request.Opcode != protocol.OpTopicAlter || m.Request.Args == "" {
+		return result, err
+	}
+	return result, q.as(protocol.OpTopicAlter, []byte(m.Request.Args)).checkAlter()
+}
+
+// checkAlter changes nothing. More partitions or another key_hash send keys and message IDs to other partitions, so it
+// asks the leaders whether a TOPIC_ALTER does harm. It cannot if the change sets id_window to 0, and nothing in the
+// topic depends on keys.
+func (q *request) checkAlter() error {
 	var changes protocol.TopicSettings
 	if err := changes.Decode(q.Args); err != nil {
-		return Result{}, err
+		return err
 	}
 	partitions, _ := changes.Get(protocol.SettingPartitions)
 	_, setsHash := changes.Get(protocol.SettingKeyHash)
 	window, setsWindow := changes.Get(protocol.SettingIDWindow)
 	t, err := q.topic()
 	if reroutes := err == nil && (partitions > uint64(t.Partitions) || setsHash); !reroutes {
-		return q.topicChange()
+		return nil
 	}
 	Refresh(q.ctx, q.cluster) // a queue may just have been created through another node
 	dependsOnKeys := q.options.DependsOnKeys != nil && q.options.DependsOnKeys(t.Name, changes)
 	if checksIDs := !setsWindow || window != 0; checksIDs || dependsOnKeys {
-		if err := q.checkRerouting(t, dependsOnKeys); err != nil {
-			return Result{}, err
-		}
+		return q.checkRerouting(t, dependsOnKeys)
 	}
-	return q.topicChange()
+	return nil
 }
 
 // checkRerouting asks the leader of every partition whether the topic may send keys to other partitions, and returns

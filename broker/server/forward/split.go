@@ -30,6 +30,7 @@ type request struct {
 // merges implements the operations whose row says operation.Merged.
 var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpBind:               (*request).bind,
+	protocol.OpRehearse:           (*request).rehearse,
 	protocol.OpTopicCreate:        (*request).topicChange,
 	protocol.OpTopicAlter:         (*request).topicAlter,
 	protocol.OpTopicDescribe:      (*request).topicDescribe,

@@ -59,6 +59,10 @@ func (g *Gate) Authorize(r *Request) error {
 	if r.Opcode == protocol.OpGroupInspect && len(r.Key) == 0 { // a list, which the coordinator filters
 		scope = operation.AnyGroup
 	}
+	// Whoever may create a topic may know the defaults that it would get.
+	if r.Opcode == protocol.OpTopicLabels && len(r.Key) == 0 && g.view.Some(access.ResourceTopic, protocol.RightCreate) {
+		return nil
+	}
 	// The scope says which kind of resource the right applies to, and where the request names it.
 	switch scope {
 	case operation.Group, operation.AnyGroup:

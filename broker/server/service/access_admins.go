@@ -2,9 +2,7 @@ package service
 
 import (
 	"cmp"
-	"math"
 	"slices"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/certs"
@@ -13,27 +11,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// minAdminLifetime is how long a token must stay valid to take the place of the last admin's credential.
-const minAdminLifetime = 24 * time.Hour
-
 // protectAdmins refuses a change of the access table that leaves no usable admin, or by which a caller who only manages
 // credentials and ACLs could become one.
 func (c *call) protectAdmins(before, after *auth.Table) error {
 	if !isAdmin(c.gate.View()) {
 		return c.requireSameAdmins(before, after)
 	}
-	now := c.now()
-	wasUntil, until := adminUsableUntil(before), adminUsableUntil(after)
-	// The change shortens the last admin credential's life to less than minAdminLifetime.
-	losesCredential := wasUntil > now && until < wasUntil && until < now+int64(minAdminLifetime)
-	// The table does not show who has a certificate, so the caller is then the only admin that is known to be usable.
-	losesCaller := until <= now && !isAdmin(c.gate.Identity().View(after).From(c.gate.Host()))
-	if losesCredential || losesCaller {
-		return &protocol.Error{Code: protocol.BadRequest,
-			Detail: "no admin with a password or token would remain, apart from tokens that expire within a day",
-			Hint:   "create another admin first"}
-	}
-	return nil
+	staysAdmin := isAdmin(c.gate.Identity().View(after).From(c.gate.Host()))
+	return access.CheckAdminRemains(adminUsableUntil(before), adminUsableUntil(after), c.now(), staysAdmin)
 }
 
 func isAdmin(v *auth.View) bool { return v.Allows(access.ResourceCluster, "", protocol.RightAdmin) }
@@ -41,15 +26,7 @@ func isAdmin(v *auth.View) bool { return v.Allows(access.ResourceCluster, "", pr
 // adminUsableUntil returns when the last password or token of the role admin expires, in ns since 1970.
 func adminUsableUntil(t *auth.Table) (until int64) {
 	for u := range t.AdminUsers() {
-		if u.Info().Password {
-			return math.MaxInt64
-		}
-		for _, token := range u.Tokens {
-			if token.Expires == 0 {
-				return math.MaxInt64
-			}
-			until = max(until, token.Expires)
-		}
+		until = max(until, new(u.Info()).UsableUntil())
 	}
 	return until
 }

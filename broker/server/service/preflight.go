@@ -8,7 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
-var _ = serve(protocol.OpPreflight, func(c *call, m *rpc.Preflight) (Reply, error) {
+var _ = serve(protocol.OpPreflight, (*call).preflight)
+
+func (c *call) preflight(m *rpc.Preflight) (Reply, error) {
 	reply := &rpc.PreflightReply{Level: rpc.PreflightLevel(c.Broker.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
 		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
 	if c.gate != nil && c.gate.View().OnlyACLs() {
@@ -31,7 +33,7 @@ var _ = serve(protocol.OpPreflight, func(c *call, m *rpc.Preflight) (Reply, erro
 		return nil, err
 	}
 	return reply, nil
-})
+}
 
 // checkQuotas tells a client in advance whether a TOPIC_CREATE or TOPIC_ALTER would exceed a limit of the broker or the
 // user. It reserves nothing, and cannot check a request that comes without its arguments.
@@ -49,7 +51,7 @@ func (c *call) checkQuotas(m *rpc.Preflight) error {
 	if err := c.Broker.CheckRoom(c.key, settings); err != nil || !creates || c.gate == nil {
 		return err
 	}
-	return c.checkTopicQuota(c.key, c.Guard.Table())
+	return c.checkTopicQuota(c.key, c.Guard.Table(), 0)
 }
 
 // checkLevel refuses a request that a newer release has introduced, until every node has been upgraded to its metadata

@@ -51,7 +51,7 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	user := s.gate.View().User
 	reservation := fmt.Sprintf("%s %d %x", name, s.Broker.Now(), rand.Uint64())
 	err := s.Guard.Change(func(table *auth.Table) (*auth.Table, error) {
-		if err := s.checkTopicQuota(name, table); err != nil {
+		if err := s.checkTopicQuota(name, table, 0); err != nil {
 			return nil, err
 		}
 		return table.NoteTopic(reservation, user.Name, s.counts), nil
@@ -73,10 +73,10 @@ func (s Session) createWithinQuota(name string, create func(string) (*broker.Top
 	return t, err
 }
 
-// checkTopicQuota checks that the user may have one more topic.
-func (s Session) checkTopicQuota(name string, table *auth.Table) error {
+// checkTopicQuota checks that the user may have the named topic, after some others that are only planned.
+func (s Session) checkTopicQuota(name string, table *auth.Table, planned int) error {
 	user := s.gate.View().User
-	if n, limit := s.topicsWith(name, table, user.Name), int(user.Quotas.Topics); limit > 0 && n > limit {
+	if n, limit := s.topicsWith(name, table, user.Name)+planned, int(user.Quotas.Topics); limit > 0 && n > limit {
 		return &protocol.Error{Code: protocol.Quota, Detail: "topics of user " + user.Name, Actual: uint64(n), Limit: uint64(limit), Setting: "topics of the user"}
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -42,6 +43,16 @@ func TestAnAdminCannotGiveItsOwnCertificateToAnotherUser(t *testing.T) {
 					_, err := root.PutUser(ctx, "laptop", access.UserChange{New: true})
 					require.ErrorContains(t, err, `would log in as user "laptop" instead of "root"`)
 				}
+				rehearse := func(key string, request *rpc.Preflight) error {
+					return root.Ask(ctx, protocol.OpRehearse, key, &rpc.Rehearsal{Request: *request}, nil)
+				}
+				creation := rpc.PreflightOf(protocol.OpUserPut, 0, &access.UserPut{What: access.UserNew})
+				require.ErrorContains(t, rehearse("laptop", creation), "would log in as user")
+				revocation := access.Rule{Deny: true, Subject: access.SubjectEveryone, Pattern: "laptop",
+					Resource: access.ResourceCertificate, Rights: access.RightsOf(protocol.RightWrite)}
+				adding := &access.RuleChange{Items: access.Batch([]access.Rule{revocation})}
+				revoking := rpc.PreflightOf(protocol.OpRuleChange, 0, adding)
+				require.ErrorContains(t, rehearse("", revoking), "would revoke")
 
 				_, err := root.PutUser(ctx, "laptop", access.UserChange{New: true, Roles: new(access.RoleAdmin)})
 				require.NoError(t, err, "the certificate still logs in as an admin")

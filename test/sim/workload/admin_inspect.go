@@ -46,6 +46,7 @@ func inspections() []inspection {
 	queue := &protocol.SubscriptionName{Name: idleQueue}
 	return []inspection{
 		{protocol.OpPreflight, adminTopic, rpc.PreflightOf(protocol.OpTopicDelete, 0, nil), new(rpc.PreflightReply)},
+		{protocol.OpRehearse, adminTopic, &rpc.Rehearsal{Request: *rpc.PreflightOf(protocol.OpTopicAlter, 0, nil)}, nil},
 		{protocol.OpTopicList, "", new(protocol.TopicList), new(protocol.TopicListReply)},
 		{protocol.OpTopicReplicas, adminTopic, new(protocol.TopicList), nil},
 		{protocol.OpTopicLabels, adminTopic, nil, nil},

@@ -145,4 +145,13 @@ func MessageSize(spec *cronwire.Spec) int {
 	return spec.Size() + lengths + len(cronwire.HeaderName+cronwire.HeaderTime+cronwire.HeaderSkipped) + len(spec.Name) + timeAndCount
 }
 
+// CheckSize refuses a schedule whose messages could exceed limit, the topic's max_message_bytes.
+func CheckSize(spec *cronwire.Spec, limit uint64) error {
+	if size := uint64(MessageSize(spec)); size > limit {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers",
+			Actual: size, Limit: limit, Setting: "max_message_bytes"}
+	}
+	return nil
+}
+
 func formatTime(ns uint64) string { return time.Unix(0, int64(ns)).UTC().Format(time.RFC3339) }

@@ -116,9 +116,12 @@ func errUnknown(name string) error {
 }
 
 // checkRoom refuses one more entry if the table is full.
-func (t *Table) checkRoom() error {
-	if n := t.Len(); n >= cronwire.MaxSchedules {
-		return &protocol.Error{Code: protocol.Quota, Detail: "recurring schedules of the topic", Actual: uint64(n + 1),
+func (t *Table) checkRoom() error { return CheckCount(t.Len() + 1) }
+
+// CheckCount refuses that many schedules in one topic.
+func CheckCount(n int) error {
+	if n > cronwire.MaxSchedules {
+		return &protocol.Error{Code: protocol.Quota, Detail: "recurring schedules of the topic", Actual: uint64(n),
 			Limit: cronwire.MaxSchedules, Setting: "cron_schedules"}
 	}
 	return nil
