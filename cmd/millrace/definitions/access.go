@@ -2,20 +2,20 @@ package definitions
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// The keys of a user. A role, and everyone, have only the first two.
+// The keys of a user. A principal, a role and everyone have only the first two.
 const (
 	keyAllow       = "allow"
 	keyDeny        = "deny"
@@ -28,16 +28,22 @@ const (
 
 func quotaKeys() []string { return []string{keyBytes, keyMessages, keyConnections, keyTopics} }
 
-// subject is a section [user NAME], [role NAME] or [everyone].
+// subject is a section [user NAME], [principal NAME], [role NAME] or [everyone].
 type subject struct {
 	*section
 	who    access.Rule   // only Subject and Name
-	rules  []access.Rule // one for each key of a rule
+	rules  []access.Rule // one for each ruleID
 	roles  access.Roles
 	quotas map[string]uint64 // those that the section names
 }
 
 func whoOf(r *access.Rule) access.Rule { return access.Rule{Subject: r.Subject, Name: r.Name} }
+
+// ruleID returns what the rules have in common whose rights add up. Kafka's operations and native rights do not.
+func ruleID(r access.Rule) access.Rule {
+	r.Rights &= access.KafkaACL
+	return r
+}
 
 func (s *Set) readSubject(sec *section, found *problems) {
 	d := &subject{section: sec, quotas: map[string]uint64{}}
@@ -46,10 +52,15 @@ func (s *Set) readSubject(sec *section, found *problems) {
 	case kindUser:
 		d.who = access.Rule{Subject: access.SubjectUser, Name: sec.names[0]}
 		keys = append(append(keys, keyRoles), quotaKeys()...)
+	case kindPrincipal:
+		d.who = access.Rule{Subject: access.SubjectUser, Name: sec.names[0]}
 	case kindRole:
 		d.who = access.Rule{Subject: access.SubjectRole, Name: sec.names[0]}
 	default:
 		d.who = access.Rule{Subject: access.SubjectEveryone}
+	}
+	if d.who.Subject == access.SubjectUser && s.declares(kindUser, d.who.Name) && s.declares(kindPrincipal, d.who.Name) {
+		found.add(sec.at, fmt.Errorf("%s is declared both as a user and as a principal", quoteWord(d.who.Name)))
 	}
 	// Any rule with a valid resource checks the name.
 	probe := d.who
@@ -109,9 +120,6 @@ func (d *subject) readRule(e entry) error {
 	if r.Rights, err = access.ParseRights(parse.Word(words[0])); err != nil {
 		return err
 	}
-	if access.IsACL(r.Rights) {
-		return errors.New("a file cannot declare Kafka's ACLs; set them with Kafka's tools or millrace acl add")
-	}
 	if err := access.ParseResource(&r, words[1]); err != nil {
 		return err
 	}
@@ -128,7 +136,7 @@ func (d *subject) readRule(e entry) error {
 	if err := r.Check(); err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(d.rules, func(other access.Rule) bool { return other.Same(&r) }); i >= 0 {
+	if i := slices.IndexFunc(d.rules, func(other access.Rule) bool { return ruleID(other) == ruleID(r) }); i >= 0 {
 		d.rules[i].Rights |= r.Rights
 	} else {
 		d.rules = append(d.rules, r)
@@ -168,10 +176,11 @@ func quotaText(key string, value uint64) string {
 type accessState struct {
 	users map[string]*access.UserInfo
 	rules map[access.Rule][]access.Rule // by whoOf
+	list  []access.Rule
 }
 
 func readAccess(ctx context.Context, cl *client.Client) (*accessState, error) {
-	state := &accessState{map[string]*access.UserInfo{}, map[access.Rule][]access.Rule{}}
+	state := &accessState{users: map[string]*access.UserInfo{}, rules: map[access.Rule][]access.Rule{}}
 	for u, err := range cl.Users(ctx) {
 		if err != nil {
 			return nil, err
@@ -183,6 +192,40 @@ func readAccess(ctx context.Context, cl *client.Client) (*accessState, error) {
 			return nil, err
 		}
 		state.rules[whoOf(&r)] = append(state.rules[whoOf(&r)], r)
+		state.list = append(state.list, r)
 	}
 	return state, nil
+}
+
+// table returns the users and rules in the broker's own form, without credentials.
+func (a *accessState) table() (*auth.Table, error) {
+	table := auth.New([auth.SecretSize]byte{}).WithRules(a.list)
+	for name, u := range a.users {
+		var err error
+		put := access.UserPut{What: access.UserNew | access.UserRoles, Roles: u.Roles}
+		if table, _, err = table.PutUser(name, &put, 0); err != nil {
+			return nil, err
+		}
+	}
+	return table, nil
+}
+
+// adminUsableUntil returns when the last credential expires of those who have the role admin in a later table.
+func (a *accessState) adminUsableUntil(table *auth.Table) (until int64) {
+	for admin := range table.AdminUsers() {
+		if u := a.users[admin.Name]; u != nil {
+			until = max(until, u.UsableUntil())
+		}
+	}
+	return until
+}
+
+// nameOf returns the name of the user who runs apply, or "" if that is not known.
+func (a *accessState) nameOf(caller Caller) string {
+	for name, u := range a.users {
+		if caller.is(u) {
+			return name
+		}
+	}
+	return ""
 }

@@ -7,57 +7,50 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// phase orders changes of rights. After an interruption, nothing is then allowed that both the old and the new rights
-// refuse, and nothing is refused that both allow.
-type phase int
+var errOwnUser = errors.New("apply does not change the user who runs it, who could lose access midway; " +
+	"run it as another admin")
 
-const (
-	addDenies phase = iota
-	addAllows
-	setRoles
-	removeAllows
-	removeDenies
-	phases
-)
-
-// rightsPlan has the steps of each phase.
-type rightsPlan [phases][]step
-
-func (r *rightsPlan) count() (n int) {
-	for _, steps := range r {
-		n += len(steps)
-	}
-	return n
-}
-
-// planUsers adds the steps that create users and set their quotas. It returns those that change rights, which run later.
-// That includes the roles of a new user, which must not apply before its deny rules do.
-func (p *plan) planUsers(ctx context.Context) ([]step, error) {
+// planAccess adds the steps that change users and rules.
+func (p *plan) planAccess(ctx context.Context) (err error) {
 	if len(p.set.subjects) == 0 {
-		return nil, nil
+		return nil
 	}
-	state, err := readAccess(ctx, p.client)
-	if err != nil {
-		return nil, fmt.Errorf("%s: cannot read users and rights (--no-users skips them): %w", p.set.subjects[0].at, err)
+	if p.access, err = readAccess(ctx, p.client); err != nil {
+		return fmt.Errorf("%s: cannot read users and rights (--no-users skips them): %w", p.set.subjects[0].at, err)
 	}
-	var rights rightsPlan
+	order := newRightsOrder(p.set, p.access)
+	caller := p.access.nameOf(p.caller)
+	var users [phases][]step
+	var rules [phases][]ruleEdit
 	for _, d := range p.set.subjects {
-		stepsBefore := len(p.steps) + rights.count()
-		p.planRules(d, state, &rights)
-		if d.who.Subject != access.SubjectUser {
-			continue
+		edits := p.ruleEdits(d)
+		for _, e := range edits {
+			when := order.phaseOf(e)
+			rules[when] = append(rules[when], e)
 		}
-		have := state.users[d.who.Name]
-		p.planUser(d, have, &rights)
-		if isChanged := len(p.steps)+rights.count() > stepsBefore; isChanged && have != nil && p.caller.is(have) {
-			p.conflict(d.section, "", errors.New("apply does not change the user who runs it, who could lose access midway; run it as another admin"))
+		isChanged := len(edits) > 0
+		if d.kind == kindUser {
+			s, when := p.userStep(d)
+			users[when] = append(users[when], s)
+			isChanged = isChanged || len(s.changes) > 0
+		}
+		if isChanged && d.who.Subject == access.SubjectUser && d.who.Name == caller {
+			p.conflict(d.section, "", errOwnUser)
 		}
 	}
-	p.noteUndeclaredAccess(state)
-	return slices.Concat(rights[:]...), nil
+	for when := range phases {
+		for _, s := range users[when] {
+			p.addStep(s)
+		}
+		p.addRuleSteps(rules[when])
+	}
+	p.noteUndeclaredAccess(p.access)
+	return nil
 }
 
 // noteUndeclaredAccess notes the users that have no section, and the rules of roles and of everyone that have none.
@@ -90,12 +83,16 @@ func (p *plan) noteUndeclaredAccess(state *accessState) {
 	}
 }
 
-// planUser plans the quotas and roles of a user. have is nil for a new one.
-func (p *plan) planUser(d *subject, have *access.UserInfo, rights *rightsPlan) {
-	a := update
-	if have == nil {
-		a, have = create, &access.UserInfo{}
+// userStep returns the step that gives a user its quotas and roles, and its phase.
+func (p *plan) userStep(d *subject) (step, phase) {
+	have := p.access.users[d.who.Name]
+	a, when := update, setRoles
+	switch {
+	case have == nil:
+		a, when, have = create, createUsers, &access.UserInfo{}
 		p.note(d.section, "a new user has no password; it needs millrace user passwd, millrace user token or a certificate")
+	case d.roles&access.RoleAdmin != 0:
+		when = promoteAdmins
 	}
 	quotas := quotasByKey(have.Quotas)
 	var changes []change
@@ -109,67 +106,107 @@ func (p *plan) planUser(d *subject, have *access.UserInfo, rights *rightsPlan) {
 			p.noteKept(d.section, key, quotaText(key, old))
 		}
 	}
-	put := func(u access.UserChange) func(context.Context) error {
-		return func(ctx context.Context) error {
-			_, err := p.client.PutUser(ctx, d.who.Name, u)
-			return err
-		}
+	put := access.UserPut{What: access.UserRoles | access.UserQuotas, Roles: d.roles, Quotas: access.Quotas{
+		Bytes: quotas[keyBytes], Messages: quotas[keyMessages],
+		Connections: uint32(quotas[keyConnections]), Topics: uint32(quotas[keyTopics]),
+	}}
+	if a == create {
+		put.What |= access.UserNew
 	}
-	next := access.Quotas{Bytes: quotas[keyBytes], Messages: quotas[keyMessages], Connections: uint32(quotas[keyConnections]), Topics: uint32(quotas[keyTopics])}
-	p.addStep(d.section, a, changes, put(access.UserChange{New: a == create, Quotas: &next}))
 	if d.roles != have.Roles {
-		c := change{keyRoles, have.Roles.String(), d.roles.String(), have.Roles&^d.roles != 0}
-		rights[setRoles] = append(rights[setRoles], step{d.section, update, []change{c}, put(access.UserChange{Roles: &d.roles})})
+		changes = append(changes, change{setting: keyRoles, before: have.Roles.String(), after: d.roles.String(),
+			needsYes: have.Roles&^d.roles != 0})
 	}
+	return step{section: d.section, action: a, changes: changes,
+		needs: []request{requestOf(protocol.OpUserPut, 0, d.who.Name, &put)},
+		edit: func(t *auth.Table) (*auth.Table, error) {
+			next, _, err := t.PutUser(d.who.Name, &put, 0)
+			return next, err
+		},
+		run: func(ctx context.Context) error {
+			return p.client.Ask(ctx, protocol.OpUserPut, d.who.Name, &put, new(access.UserInfo))
+		}}, when
 }
 
-// planRules makes the native rules of a subject those of its section, except that it removes no revocation.
-func (p *plan) planRules(d *subject, state *accessState, rights *rightsPlan) {
-	isNewUser := d.who.Subject == access.SubjectUser && state.users[d.who.Name] == nil
-	var native []access.Rule
-	for _, r := range state.rules[d.who] {
-		if access.IsACL(r.Rights) {
-			e := ruleEntry(&r)
-			p.note(d.section, "the Kafka ACL %s = %s stays", e.key, e.value)
-		} else {
-			native = append(native, r)
-		}
-	}
-	for _, r := range missingRights(d.rules, native) {
-		e, when := ruleEntry(&r), addAllows
-		if r.Deny {
-			when = addDenies
-		}
+// ruleEdit adds or removes the rights of one rule.
+type ruleEdit struct {
+	action access.Action
+	rule   access.Rule
+	row    change
+}
+
+// ruleEdits makes the rules of a subject those of its section, except that it removes no revocation and no Kafka ACL.
+func (p *plan) ruleEdits(d *subject) (edits []ruleEdit) {
+	have := p.access.rules[d.who]
+	isNewUser := d.kind == kindUser && p.access.users[d.who.Name] == nil
+	for _, r := range missingRights(d.rules, have) {
+		e := ruleEntry(&r)
 		// A new deny rule takes rights away, unless it is for a user who is new too.
-		c := change{setting: e.key, after: e.value, needsYes: r.Deny && !isNewUser}
-		add := func(ctx context.Context) error { return p.client.AddRules(ctx, r) }
-		rights[when] = append(rights[when], step{d.section, update, []change{c}, add})
+		row := change{of: d.section, setting: e.key, after: e.value, needsYes: r.Deny && !isNewUser}
+		edits = append(edits, ruleEdit{access.Add, r, row})
 	}
-	for _, r := range missingRights(native, d.rules) {
-		e, when := ruleEntry(&r), removeAllows
+	for _, r := range missingRights(have, d.rules) {
+		e := ruleEntry(&r)
+		// Kafka's tools manage ACLs beside the file.
+		if access.IsACL(r.Rights) {
+			p.note(d.section, "the Kafka ACL %s = %s stays", e.key, e.value)
+			continue
+		}
 		// A stolen certificate is revoked by hand, and the next deployment must not let it in again.
 		if access.IsRevocation(&r) {
 			p.note(d.section, "the revocation %s = %s is not in the file, and stays; millrace acl rm removes it", e.key, e.value)
 			continue
 		}
 		if r.Deny {
-			when = removeDenies
 			p.note(d.section, "removing %s = %s restores the access that it denies", e.key, e.value)
 		}
-		c := change{setting: e.key, before: e.value, needsYes: true}
-		remove := func(ctx context.Context) error { return p.client.RemoveRights(ctx, r) }
-		rights[when] = append(rights[when], step{d.section, update, []change{c}, remove})
+		row := change{of: d.section, setting: e.key, before: e.value, needsYes: true}
+		edits = append(edits, ruleEdit{access.Remove, r, row})
 	}
+	return edits
+}
+
+// addRuleSteps adds edits that have the same action, in as few requests as they fit in.
+func (p *plan) addRuleSteps(edits []ruleEdit) {
+	rules := make([]access.Rule, len(edits))
+	for i, e := range edits {
+		rules[i] = e.rule
+	}
+	for len(edits) > 0 {
+		n := len(access.Batch(rules))
+		p.addStep(p.ruleStep(edits[:n], rules[:n]))
+		edits, rules = edits[n:], rules[n:]
+	}
+}
+
+// ruleStep returns the step for edits that fit in one request, and have these rules.
+func (p *plan) ruleStep(edits []ruleEdit, rules []access.Rule) step {
+	m := &access.RuleChange{Action: edits[0].action, Items: access.Batch(rules)}
+	s := step{section: edits[0].row.of, action: update,
+		needs: []request{requestOf(protocol.OpRuleChange, 0, "", nil)},
+		edit: func(t *auth.Table) (*auth.Table, error) {
+			next, err := access.ApplyEdits(t.Rules(), m.Action, rules)
+			return t.WithRules(next), err
+		},
+		run: func(ctx context.Context) error { return p.client.Ask(ctx, protocol.OpRuleChange, "", m, nil) }}
+	for _, e := range edits {
+		s.changes = append(s.changes, e.row)
+		if access.IsRevocation(&e.rule) { // only the broker knows whether it hits the caller's certificate
+			one := access.RuleChange{Action: e.action, Items: access.Batch([]access.Rule{e.rule})}
+			s.needs = append(s.needs, requestOf(protocol.OpRuleChange, 0, "", &one))
+		}
+	}
+	return s
 }
 
 // missingRights returns the rules, reduced to the rights that others lack.
 func missingRights(rules, others []access.Rule) (missing []access.Rule) {
 	have := map[access.Rule]access.Rights{}
 	for _, r := range others {
-		have[access.RuleKey(r)] |= r.Rights
+		have[ruleID(r)] |= r.Rights &^ access.KafkaACL
 	}
 	for _, r := range rules {
-		if r.Rights &^= have[access.RuleKey(r)]; r.Rights != 0 {
+		if r.Rights &^= have[ruleID(r)]; r.Rights&^access.KafkaACL != 0 {
 			missing = append(missing, r)
 		}
 	}

@@ -1,9 +1,11 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
@@ -15,13 +17,14 @@ import (
 const maxCell = 80
 
 // risks says what the changes that need --yes can do.
-const risks = "can lose messages, move keys, remove rights or restore denied access"
+const risks = "can lose messages or their order, move keys, remove rights or restore denied access"
 
 // Apply is the command apply.
 var Apply = cli.Command{
 	Name:    "apply",
 	Summary: "Create and update the topics, queues, schemas, schedules and users in a file",
-	Help: "Prints the plan, carries it out, and reads the result back. It deletes no topic, queue, schedule or user, and settings " +
+	Help: "Prints the plan, checks it, carries it out, and reads the result back. " +
+		"It deletes no topic, queue, schedule or user, and settings " +
 		"that the file does not name stay. The roles and rules of a declared user become exactly those in the file, but revoked certificates stay revoked.\n" +
 		"A change that " + risks + " needs --yes; without it, nothing is changed. " +
 		"After a failure, repeat the command. millrace export shows the format.",
@@ -34,8 +37,8 @@ var Apply = cli.Command{
 		var o Options
 		fs.Var(&files, "file", "`FILE` of definitions; - = standard input; repeatable")
 		cli.Alias(fs, "f", "file")
-		fs.BoolVar(&o.DryRun, "dry-run", false, "show the plan, and do nothing")
-		fs.BoolVar(&o.Check, "check", false, "like --dry-run, but exit with 8 if the broker differs from the file")
+		fs.BoolVar(&o.DryRun, "dry-run", false, "show and check the plan, and do nothing")
+		fs.BoolVar(&o.Check, "check", false, "show the plan, and exit with 8 if the broker differs from the file")
 		fs.BoolVar(&o.Strict, "strict", false, "like --check, but settings, queues, schemas, schedules, users and rules that the file does not name are drift too")
 		fs.BoolVar(&o.Yes, "yes", false, "also make changes that "+risks)
 		noUsers := fs.Bool("no-users", false, "skip users and rights, which need an admin")
@@ -74,6 +77,12 @@ func (s *Set) Apply(ctx context.Context, c *cli.Call, cl *client.Client, o Optio
 	}
 	if err := p.print(c); err != nil {
 		return err
+	}
+	// Looking for drift needs no right to remove it.
+	if onlyCompares := o.Check || o.Strict; !onlyCompares && len(p.conflicts) == 0 {
+		if err := p.rehearse(ctx); err != nil {
+			return err
+		}
 	}
 	total, needYes := p.count()
 	switch {
@@ -128,7 +137,8 @@ func (p *plan) print(c *cli.Call) error {
 		out := c.Rows("action", "object", "setting", "before", "after", "needs_yes")
 		for _, s := range p.steps {
 			for _, ch := range s.changes {
-				out.Add(string(s.action), s.section.String(), ch.setting, cell(ch.before), cell(ch.after), ch.needsYes)
+				object := cmp.Or(ch.of, s.section).String()
+				out.Add(string(s.action), object, ch.setting, cell(ch.before), cell(ch.after), ch.needsYes)
 			}
 		}
 		if err := out.Flush(); err != nil {
@@ -162,7 +172,10 @@ func (s *step) describe() string {
 		names = append(names, c.setting)
 	}
 	text := fmt.Sprintf("%s %s", s.action, s.section)
-	if list := strings.Join(names, ", "); list != "" {
+	if last := s.changes[len(s.changes)-1].of; last != nil && last != s.section {
+		text += " and others"
+	}
+	if list := strings.Join(slices.Compact(names), ", "); list != "" {
 		text += " (" + list + ")"
 	}
 	return text

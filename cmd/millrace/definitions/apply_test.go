@@ -111,6 +111,16 @@ func (s *site) populate() {
 		schedule.Topic = "sales"
 		ok(cl.PutCron(ctx, schedule))
 	}
+	ok(cl.PauseCron(ctx, "sales", "empty"))
+	require.NoError(t, cl.PauseSubscription(ctx, "sales", "all"))
+	ok(cl.CreateTopic(ctx, "sales.dlq", nil, false))
+	for _, spec := range []protocol.SubscriptionSpec{
+		{Name: "dead-letters", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRetain, Value: 0}}},
+		{Name: "report", DeadLetter: "sales.dlq.dlq"},
+		{Name: "named", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingInheritKey, Value: 1}}},
+	} {
+		ok(cl.CreateSubscription(ctx, "sales.dlq", spec, false))
+	}
 	_, _, err := cl.SetSchema(ctx, "sales", []byte(`{"description":"a # b ; c","enum":[["topic"],[],1.0]}`), client.SchemaWarn)
 	require.NoError(t, err)
 	roles := access.RoleProducer | access.RoleReadOnly
@@ -119,6 +129,9 @@ func (s *site) populate() {
 	read := access.RightsOf(protocol.RightRead)
 	rules := []access.Rule{
 		{Name: "shop", Pattern: "a*", Rights: read},
+		{Name: "shop", Pattern: "a*", Rights: access.KafkaACL | access.KafkaDescribeConfigs | access.ACLRead},
+		{Name: "shop", Pattern: "b", Deny: true, Rights: access.KafkaACL | access.ACLRead},
+		{Name: "CN=till,O=Shop", Pattern: "a", Rights: read},
 		{Name: "shop", Pattern: "a*", Match: access.MatchGlob, Rights: read},
 		{Name: "shop", Pattern: "a*", Match: access.MatchPrefix, Rights: read},
 		{Name: "shop", Pattern: "a", Match: access.MatchGlob, Rights: read, Host: "10.0.0.0/8"},
@@ -138,6 +151,7 @@ type contents struct {
 	Settings  protocol.TopicSettings
 	Queues    []protocol.SubscriptionSpec
 	Schedules []client.Cron
+	Paused    []bool
 	Schema    string
 	Users     []access.UserInfo
 	Rules     []string
@@ -148,13 +162,16 @@ func (s *site) contents() (c contents) {
 	info, err := s.client.DescribeTopic(ctx, "sales")
 	require.NoError(t, err)
 	c.Settings = info.Settings
-	for q, err := range s.client.Subscriptions(ctx, "sales") {
-		require.NoError(t, err)
-		c.Queues = append(c.Queues, q.Spec)
+	for _, topic := range []string{"sales", "sales.dlq"} {
+		for q, err := range s.client.Subscriptions(ctx, topic) {
+			require.NoError(t, err)
+			c.Queues = append(c.Queues, q.Spec)
+		}
 	}
 	for schedule, err := range s.client.Crons(ctx, "sales") {
 		require.NoError(t, err)
 		c.Schedules = append(c.Schedules, schedule.Cron)
+		c.Paused = append(c.Paused, schedule.Paused)
 	}
 	schema, err := s.client.DescribeSchema(ctx, "sales", 0)
 	require.NoError(t, err)
@@ -337,13 +354,13 @@ func TestRightsAreExactAndChangeInASafeOrder(t *testing.T) {
 		got := s.apply(cli.ExitOK, next, "--yes", "-o", "csv")
 		require.Regexp(t, `(?s)deny,,write topic:c.*allow,,write topic:\*.*roles.*allow,write topic:a,.*deny,read topic:b,`, got.stdout)
 		require.Contains(t, got.stderr, "Kafka ACL")
-		require.Contains(t, s.export(), "[user app]\nroles = consumer\nquota_topics = 3\n# Kafka ACL, which apply neither creates nor removes: allow = kafka:read topic:a\n"+
+		require.Contains(t, s.export(), "[user app]\nroles = consumer\nquota_topics = 3\nallow = kafka:read topic:a\n"+
 			"allow = read topic:a\nallow = write topic:*\ndeny = write topic:c\n")
 		require.Contains(t, s.apply(cli.ExitRuntime, "[user root]", "--yes").stderr, "who runs it")
 
 		// The password still works, and a plan that may not read something fails.
-		asApp := []string{"--user", "app", "--password-file", writeFile(t, password), "--dry-run"}
-		s.apply(cli.ExitOK, "[topic a]", asApp...)
+		asApp := []string{"--user", "app", "--password-file", writeFile(t, password), "--check"}
+		s.apply(cli.ExitDrift, "[topic a]", asApp...)
 		require.Contains(t, s.apply(cli.ExitRuntime, next, asApp...).stderr, "DENIED")
 
 		token, _, err := s.client.NewToken(ctx, "root", time.Time{})

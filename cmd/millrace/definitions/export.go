@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/match"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // Export is the command export.
@@ -44,7 +45,7 @@ var Export = cli.Command{
 			if err != nil {
 				return err
 			}
-			x := &exporter{call: c, client: cl}
+			x := &exporter{client: cl}
 			err = x.writeTopics(ctx, c.Args)
 			if err == nil && len(c.Args) == 0 && !*noUsers {
 				err = x.writeAccess(ctx)
@@ -60,7 +61,6 @@ var Export = cli.Command{
 
 // exporter collects the whole file first, so that a failure prints no part of it.
 type exporter struct {
-	call   *cli.Call
 	client *client.Client
 	text   strings.Builder
 }
@@ -92,7 +92,7 @@ func (x *exporter) writeTopics(ctx context.Context, patterns []string) error {
 			ok, err := path.Match(pattern, t.Name)
 			return ok && err == nil
 		}
-		isInternal := protocol.ValidClientTopic(t.Name) != nil
+		isInternal := checkTopicName(t.Name) != nil
 		if isInternal || len(patterns) > 0 && !slices.ContainsFunc(patterns, matches) {
 			continue
 		}
@@ -146,11 +146,8 @@ func (x *exporter) writeQueues(ctx context.Context, topic string) error {
 		if err != nil {
 			return err
 		}
-		if q.Spec.Name == settingrules.DeadLetterQueue {
-			continue
-		}
 		x.header(kindQueue, topic, q.Spec.Name)
-		x.writeSettings(nonDefault(q.Spec.Settings))
+		x.writeSettings(slices.DeleteFunc(slices.Clone(q.Spec.Settings), isImplied))
 		if q.Spec.Match != "" {
 			x.line(keyMatch, quoteValue(keyMatch, match.Escaped(q.Spec.Match)))
 		}
@@ -160,8 +157,18 @@ func (x *exporter) writeQueues(ctx context.Context, topic string) error {
 		if q.Spec.Kind == protocol.KindSubscriber {
 			x.line(keyKind, subscriberKind)
 		}
+		if q.Spec.Settings.Paused() {
+			x.line(keyPaused, "yes")
+		}
 	}
 	return nil
+}
+
+// isImplied reports whether an export leaves out an item of a queue's settings. It keeps a default that was named, if
+// that means more than omitting it.
+func isImplied(s protocol.Setting) bool {
+	spec := s.ID.Spec()
+	return spec == nil || s.Value == spec.Default && !settings.Of(s.ID).AsNamed
 }
 
 func (x *exporter) writeSchema(ctx context.Context, topic string) error {
@@ -194,11 +201,15 @@ func (x *exporter) writeSchedules(ctx context.Context, topic string) error {
 		for _, e := range scheduleEntries(&s.Cron) {
 			x.line(e.key, quoteValue(e.key, e.value))
 		}
+		if s.Paused {
+			x.line(keyPaused, "yes")
+		}
 	}
 	return nil
 }
 
-// writeAccess writes the users, and the rules for roles and for everyone. A broker without authentication has none.
+// writeAccess writes the users, and the rules for other names, for roles and for everyone. A broker without
+// authentication has none.
 func (x *exporter) writeAccess(ctx context.Context) error {
 	state, err := readAccess(ctx, x.client)
 	if refusal, ok := errors.AsType[*protocol.Error](err); ok && refusal.Code == protocol.Unsupported && refusal.Setting == "auth" {
@@ -227,23 +238,20 @@ func (x *exporter) writeAccess(ctx context.Context) error {
 		case who.Subject == access.SubjectEveryone:
 			x.header(kindEveryone)
 			x.writeRules(state.rules[who])
-		case state.users[who.Name] == nil: // a section would create the user
-			x.call.Notice("warning: the rules for %s are left out, because there is no such user", quoteWord(who.Name))
+		case state.users[who.Name] == nil:
+			x.header(kindPrincipal, who.Name)
+			x.writeRules(state.rules[who])
 		}
 	}
 	return nil
 }
 
-// writeRules writes rules in a stable order, and Kafka's ACLs as comments.
+// writeRules writes rules in a stable order.
 func (x *exporter) writeRules(rules []access.Rule) {
 	var lines []string
 	for _, r := range rules {
 		e := ruleEntry(&r)
-		line := e.key + " = " + e.value + "\n"
-		if access.IsACL(r.Rights) {
-			line = "# Kafka ACL, which apply neither creates nor removes: " + line
-		}
-		lines = append(lines, line)
+		lines = append(lines, e.key+" = "+e.value+"\n")
 	}
 	slices.Sort(lines)
 	x.text.WriteString(strings.Join(lines, ""))

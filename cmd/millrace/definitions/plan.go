@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/jsonschema"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -15,6 +17,8 @@ import (
 type change struct {
 	setting, before, after string
 	needsYes               bool // it can lose messages or their order, or refuse clients
+
+	of *section // optional; in a step that spans several sections
 }
 
 // action is what a step does.
@@ -25,12 +29,15 @@ const (
 	update action = "update"
 )
 
-// step is one request.
+// step is a change that the broker makes whole or not at all.
 type step struct {
 	section *section
 	action  action
 	changes []change
 	run     func(context.Context) error
+
+	needs []request                              // what run sends, and what reading its result back sends
+	edit  func(*auth.Table) (*auth.Table, error) // what it does to users and rules; nil = nothing
 }
 
 // plan is what makes a broker match a set. Making it changes nothing.
@@ -44,24 +51,40 @@ type plan struct {
 	notes     []string
 	extras    int // notes on what the broker has and the file does not name
 
-	topics map[string]*topicState
+	topics   map[string]*topicState
+	defaults protocol.TopicSettings // of a new topic; nil until one is planned
+	access   *accessState           // nil if the set has no users or rights
+	deferred []step                 // changes of topics that wait for their queues and schemas
 }
 
 // topicState is a topic as the plan has seen it.
 type topicState struct {
-	info  *protocol.TopicInfo    // nil if the topic does not exist
-	after protocol.TopicSettings // once the plan has run; for a new topic, only the declared ones
+	info   *protocol.TopicInfo // nil if the topic does not exist
+	queues []protocol.SubscriptionSpec
+	schema client.Schema // its Version is 0 if there is none
 
-	enforced *jsonschema.Schema // the declared schema, if it is enforced
+	// These describe the topic after the steps that are planned so far.
+	after         protocol.TopicSettings
+	queueCount    int
+	scheduleCount *int               // nil until a schedule is added
+	enforced      *jsonschema.Schema // nil unless a schema is enforced
+}
+
+// setting returns the value that a setting has once the plan has run.
+func (t *topicState) setting(id protocol.SettingID) uint64 {
+	if value, isListed := t.after.Get(id); isListed {
+		return value
+	}
+	return id.Spec().Default
 }
 
 // makePlan reads the broker's state, and compares it with the set.
+//
+// A topic limits its queues, its schema and its schedules, and they limit some of its settings. So a topic changes
+// first, except in those settings, which follow its queues and schema. Schedules come last, so that their messages
+// appear under the new schemas and rights.
 func makePlan(ctx context.Context, set *Set, cl *client.Client, caller Caller) (*plan, error) {
 	p := &plan{set: set, client: cl, caller: caller, topics: map[string]*topicState{}}
-	rights, err := p.planUsers(ctx)
-	if err != nil {
-		return nil, err
-	}
 	if err := planEach(ctx, set.topics, p.planTopic); err != nil {
 		return nil, err
 	}
@@ -71,7 +94,10 @@ func makePlan(ctx context.Context, set *Set, cl *client.Client, caller Caller) (
 	if err := planEach(ctx, set.schemas, p.planSchema); err != nil {
 		return nil, err
 	}
-	p.steps = append(p.steps, rights...)
+	p.steps = append(p.steps, p.deferred...)
+	if err := p.planAccess(ctx); err != nil {
+		return nil, err
+	}
 	return p, planEach(ctx, set.schedules, p.planSchedule)
 }
 
@@ -118,14 +144,14 @@ func (p *plan) checkRevision(s *section, compared settingrules.RevisionCompariso
 }
 
 // addStep appends a step, unless it is an update that changes nothing.
-func (p *plan) addStep(s *section, a action, changes []change, run func(context.Context) error) {
-	if len(changes) == 0 && a == update {
+func (p *plan) addStep(s step) {
+	if len(s.changes) == 0 && s.action == update {
 		return
 	}
-	if len(changes) == 0 {
-		changes = []change{{}}
+	if len(s.changes) == 0 {
+		s.changes = []change{{}}
 	}
-	p.steps = append(p.steps, step{s, a, changes, run})
+	p.steps = append(p.steps, s)
 }
 
 // topic describes a topic, once for each plan.
@@ -134,15 +160,30 @@ func (p *plan) topic(ctx context.Context, name string) (*topicState, error) {
 		return state, nil
 	}
 	state := &topicState{}
+	p.topics[name] = state
 	info, err := p.client.DescribeTopic(ctx, name)
-	switch {
-	case err == nil:
-		state.info, state.after = &info, info.Settings
-	case !errors.Is(err, protocol.UnknownTopic):
+	if errors.Is(err, protocol.UnknownTopic) {
+		return state, nil
+	}
+	if err != nil {
 		return nil, err
 	}
-	p.topics[name] = state
-	return state, nil
+	state.info, state.after = &info, info.Settings
+	for q, err := range p.client.Subscriptions(ctx, name) {
+		if err != nil {
+			return nil, err
+		}
+		state.queues = append(state.queues, q.Spec)
+	}
+	state.queueCount = len(state.queues)
+	state.schema, err = p.client.DescribeSchema(ctx, name, 0)
+	if errors.Is(err, protocol.UnknownSchema) {
+		return state, nil
+	}
+	if err == nil && state.schema.Mode == client.SchemaEnforce {
+		_, state.enforced, err = schemawire.Compile(state.schema.Document)
+	}
+	return state, err
 }
 
 // topicOf returns the topic of a queue, schema or schedule, which must exist or be declared.
@@ -153,6 +194,16 @@ func (p *plan) topicOf(ctx context.Context, s *section) (*topicState, error) {
 		p.conflict(s, "", fmt.Errorf("topic %s does not exist; declare it with [topic %s]", name, name))
 	}
 	return state, err
+}
+
+// inSameTopic returns a step's function that first calls requireSame.
+func (p *plan) inSameTopic(seen *topicState, run func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		if err := p.requireSame(ctx, seen); err != nil {
+			return err
+		}
+		return run(ctx)
+	}
 }
 
 // requireSame fails if a topic is no longer the one that the plan has seen.

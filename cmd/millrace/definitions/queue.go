@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
@@ -15,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/match"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/protocol/settings"
 )
 
 // The keys of a queue, besides its settings.
@@ -38,14 +40,15 @@ type queue struct {
 	topic string
 	spec  protocol.SubscriptionSpec
 	start string // as it was written
+	pause pause
 
 	declared *protocol.SubscriptionSpec // the section itself, if spec was completed with the defaults of what it omits
 }
 
 func (s *Set) readQueue(sec *section, found *problems) {
 	q := &queue{section: sec, topic: sec.names[0], spec: protocol.SubscriptionSpec{Name: sec.names[1]}}
-	found.add(sec.at, plain(protocol.ValidClientTopic(q.topic)))
-	keys := append(settingNames(protocol.QueueSettings), keyMatch, keyDeadLetters, keyStart, keyKind)
+	found.add(sec.at, plain(checkTopicName(q.topic)))
+	keys := append(settingNames(protocol.QueueSettings), keyMatch, keyDeadLetters, keyStart, keyKind, keyPaused)
 	sec.readEntries(keys, found, func(e entry) (err error) {
 		switch e.key {
 		case keyMatch:
@@ -60,6 +63,9 @@ func (s *Set) readQueue(sec *section, found *problems) {
 			q.start = e.value
 			q.spec.From, err = protocol.ParsePosition(e.value, time.Now())
 			return plain(err)
+		case keyPaused:
+			q.pause, err = readPause(e.value)
+			return err
 		case keyKind:
 			return q.readKind(parse.Word(e.value))
 		}
@@ -97,16 +103,20 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 	if err != nil {
 		return err
 	}
-	var have protocol.SubscriptionInfo
-	exists := false
-	if state.info != nil {
-		have, err = p.client.DescribeSubscription(ctx, q.topic, q.spec.Name)
-		if exists = err == nil; !exists && !errors.Is(err, protocol.UnknownSubscription) {
-			return err
-		}
+	if state.info == nil {
+		return p.planNewQueue(ctx, q, state)
 	}
-	p.conflict(q.section, keyMatch, settingrules.CheckNewFilter(have.Spec.Match, q.spec.Match))
-	if exists && settingrules.HasRevision(q.spec.Settings) {
+	have, err := p.client.DescribeSubscription(ctx, q.topic, q.spec.Name)
+	if errors.Is(err, protocol.UnknownSubscription) {
+		return p.planNewQueue(ctx, q, state)
+	}
+	if err != nil {
+		return err
+	}
+	isComplete := settingrules.HasRevision(q.spec.Settings)
+	_, refusal := q.rules(state).ChangedQueue(&have.Spec, &q.spec, isComplete)
+	p.checkQueue(q, have.Spec.Match, refusal)
+	if isComplete {
 		completed := *q
 		completed.declared = &q.spec
 		if completed.spec, err = manage.CompleteQueue(ctx, p.client, q.topic, &have.Spec, &q.spec); err != nil {
@@ -114,27 +124,86 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 		}
 		q = &completed
 	}
-	ttl, _ := state.after.Get(protocol.SettingTTL)
-	after := settingrules.ApplyToQueue(have.Spec.Settings, q.spec.Settings)
-	p.conflict(q.section, "", cmp.Or(q.spec.Check(), settingrules.CheckQueue(q.spec.Name, after, catalog.Millis(ttl))))
-	if !exists {
-		p.addStep(q.section, create, q.newChanges(), func(ctx context.Context) error {
-			if err := p.requireSame(ctx, state); err != nil {
-				return err
-			}
-			_, err := p.client.CreateSubscription(ctx, q.topic, q.spec, true)
-			return err
-		})
-		return nil
-	}
-
 	p.checkRevision(q.section, settingrules.CompareQueueRevision(q.spec.Settings, have.Spec.Settings))
 	p.noteQueue(q, &have)
 	for _, warning := range manage.PreviewQueueChange(ctx, p.client, q.topic, &have, &q.spec) {
 		p.note(q.section, "%s", warning)
 	}
-	p.addStep(q.section, update, q.changes(&have.Spec), func(ctx context.Context) error { return p.alterQueue(ctx, q, state, &have) })
+	sent := q.alteration(&have.Spec)
+	p.addQueueStep(q, state, have.Spec.Settings.Paused(), step{section: q.section, action: update,
+		changes: q.changes(&have.Spec),
+		needs:   []request{q.request(protocol.SubscriptionAlter, sent.DeadLetter)},
+		run:     func(ctx context.Context) error { return p.alterQueue(ctx, q, state, &have) }})
 	return nil
+}
+
+func (p *plan) planNewQueue(ctx context.Context, q *queue, state *topicState) error {
+	_, refusal := q.rules(state).NewQueue(&q.spec)
+	state.queueCount++
+	p.checkQueue(q, "", cmp.Or(refusal, settingrules.CheckQueueCount(q.topic, state.queueCount)))
+	creation := q.request(protocol.SubscriptionIfMissing, q.spec.DeadLetter)
+	if q.spec.Name != settingrules.DeadLetterQueue { // the memory budget never refuses that one
+		creation.adds.Queues = uint32(state.setting(protocol.SettingPartitions))
+	}
+	showing := requestOf(protocol.OpSubscriptionShow, 0, q.topic, &protocol.SubscriptionName{Name: q.spec.Name})
+	p.addQueueStep(q, state, false, step{section: q.section, action: create, changes: q.newChanges(),
+		needs: []request{creation, showing},
+		run: p.inSameTopic(state, func(ctx context.Context) error {
+			_, err := p.client.CreateSubscription(ctx, q.topic, q.spec, true)
+			return err
+		})})
+	return p.checkStart(ctx, q, state)
+}
+
+// rules returns the broker's rules for the queues of the topic, as it is once the plan has run.
+func (q *queue) rules(state *topicState) settingrules.QueueTopic {
+	return settingrules.QueueTopic{Name: q.topic, TTL: catalog.Millis(state.setting(protocol.SettingTTL))}
+}
+
+// checkQueue records the refusal of a definition, at the line of the filter if that is its cause.
+func (p *plan) checkQueue(q *queue, formerFilter string, refusal error) {
+	blamed := ""
+	if settingrules.CheckNewFilter(formerFilter, q.spec.Match) != nil {
+		blamed = keyMatch
+	}
+	p.conflict(q.section, blamed, refusal)
+}
+
+// checkStart records a conflict if a new queue starts at an offset that one of the partitions lacks.
+func (p *plan) checkStart(ctx context.Context, q *queue, state *topicState) error {
+	from := q.spec.From
+	if from.Kind != protocol.PositionOffset {
+		return nil
+	}
+	var offsets []protocol.PartitionOffsets
+	if state.info != nil {
+		var err error
+		if offsets, err = p.client.Offsets(ctx, q.topic, from); err != nil {
+			return err
+		}
+	}
+	isRefused := func(o protocol.PartitionOffsets) bool { return o.Status == protocol.OffsetOutOfRange }
+	getsEmptyPartitions := state.setting(protocol.SettingPartitions) > uint64(len(offsets))
+	if slices.ContainsFunc(offsets, isRefused) || getsEmptyPartitions && from.Value > 0 {
+		p.conflict(q.section, keyStart, fmt.Errorf("not every partition has offset %d", from.Value))
+	}
+	return nil
+}
+
+// request describes a SUBSCRIPTION_CREATE with the parts of the definition that need rights.
+func (q *queue) request(flags uint16, deadLetter string) request {
+	spec := protocol.SubscriptionSpec{Name: q.spec.Name, DeadLetter: deadLetter}
+	return requestOf(protocol.OpSubscriptionCreate, flags, q.topic, &spec)
+}
+
+func (p *plan) addQueueStep(q *queue, state *topicState, isPaused bool, define step) {
+	op, set := protocol.OpSubscriptionResume, p.client.ResumeSubscription
+	if q.pause.isOn {
+		op, set = protocol.OpSubscriptionPause, p.client.PauseSubscription
+	}
+	needs := requestOf(op, 0, q.topic, &protocol.SubscriptionName{Name: q.spec.Name})
+	run := func(ctx context.Context) error { return set(ctx, q.topic, q.spec.Name) }
+	p.addPausable(define, q.pause, isPaused, needs, p.inSameTopic(state, run))
 }
 
 // newChanges returns the rows of a plan that creates the queue.
@@ -156,31 +225,25 @@ func (q *queue) newChanges() []change {
 func (q *queue) changes(have *protocol.SubscriptionSpec) (changes []change) {
 	for _, s := range q.spec.Settings {
 		old := have.Settings.Get(s.ID)
-		if c, differs := changeOf(s, old); differs {
-			c.needsYes = weakensQueue(s, old)
+		c, differs := changeOf(s, old)
+		_, isStored := protocol.TopicSettings(have.Settings).Get(s.ID)
+		// For some settings, naming the default means more than omitting them.
+		if !differs && !isStored && settings.Of(s.ID).AsNamed && q.has(c.setting) {
+			c.before, differs = "", true
+		}
+		if differs {
+			c.needsYes = settingrules.Risky(s, old, 0)
 			changes = append(changes, c)
 		}
 	}
 	if q.spec.Match != "" && !settingrules.NamesFilter(have, q.spec.Match) {
-		changes = append(changes, change{keyMatch, filterText(have.Match), filterText(q.spec.Match), true})
+		changes = append(changes, change{setting: keyMatch, needsYes: true,
+			before: filterText(have.Match), after: filterText(q.spec.Match)})
 	}
 	if was, is := deadLettersText(q.topic, have), deadLettersText(q.topic, &q.spec); q.spec.DeadLetter != "" && was != is {
-		changes = append(changes, change{keyDeadLetters, was, is, is == none})
+		changes = append(changes, change{setting: keyDeadLetters, before: was, after: is, needsYes: is == none})
 	}
 	return changes
-}
-
-// weakensQueue reports whether a changed setting lets a queue lose jobs that its old value has kept.
-func weakensQueue(s protocol.Setting, old uint64) bool {
-	switch s.ID {
-	case protocol.SettingLatest:
-		return s.Value > old
-	case protocol.SettingRetain, protocol.SettingLeaseCommitted, protocol.SettingDeadExpired, protocol.SettingRevision:
-		return s.Value < old
-	case protocol.SettingDisconnectTimeout:
-		return s.Value != 0 && (old == 0 || s.Value < old)
-	}
-	return false
 }
 
 // noteQueue notes what applying the section leaves as it is.
@@ -216,19 +279,28 @@ func (p *plan) alterQueue(ctx context.Context, q *queue, state *topicState, seen
 	if now.Generation != seen.Generation {
 		return fmt.Errorf("queue %s was deleted and created again after the plan was made", q.spec.Name)
 	}
-	// The request carries the whole definition, so repeat what does not change.
-	spec, alter := q.spec, p.client.AlterSubscription
-	spec.DeadLetter = cmp.Or(spec.DeadLetter, now.Spec.DeadLetter)
+	spec, alter := q.alteration(&now.Spec), p.client.AlterSubscription
 	if q.declared != nil {
-		spec, alter = *q.declared, p.client.DeclareSubscription
+		alter = p.client.DeclareSubscription
 	}
-	spec.Kind, spec.From = now.Spec.Kind, now.Spec.From
 	for range alterAttempts {
 		if _, err = alter(ctx, q.topic, spec); !errors.Is(err, protocol.UnknownOutcome) {
 			break
 		}
 	}
 	return err
+}
+
+// alteration returns the request for an existing queue. It carries the whole definition, so it repeats what does not
+// change.
+func (q *queue) alteration(have *protocol.SubscriptionSpec) protocol.SubscriptionSpec {
+	spec := q.spec
+	spec.DeadLetter = cmp.Or(spec.DeadLetter, have.DeadLetter)
+	if q.declared != nil {
+		spec = *q.declared
+	}
+	spec.Kind, spec.From = have.Kind, have.From
+	return spec
 }
 
 func filterText(filter string) string {
@@ -244,5 +316,5 @@ func deadLettersText(topic string, spec *protocol.SubscriptionSpec) string {
 
 // hasOwnDeadLetters reports whether a queue does not use the default dead-letter topic.
 func hasOwnDeadLetters(topic string, spec *protocol.SubscriptionSpec) bool {
-	return jobs.LetterTopicOf(topic, spec) != topic+protocol.DeadLetterSuffix
+	return spec.DeadLetter != "" && spec.DeadLetter != settingrules.DefaultDeadLetter(topic)
 }

@@ -1,12 +1,14 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/recurring/cron"
 	"github.com/millrace-mq/millrace/client"
@@ -41,21 +43,39 @@ type schedule struct {
 	*section
 	cron    client.Cron
 	hasZone bool // as a key, or in the expression
+	pause   pause
 }
 
 func (s *Set) readSchedule(sec *section, found *problems) {
 	d := &schedule{section: sec, cron: client.Cron{Topic: sec.names[0], Name: sec.names[1], Value: []byte{}}}
-	found.add(sec.at, plain(protocol.ValidClientTopic(d.cron.Topic)))
-	sec.readEntries(scheduleKeys(), found, func(e entry) error { return plain(d.read(e)) })
+	found.add(sec.at, plain(checkTopicName(d.cron.Topic)))
+	sec.readEntries(append(scheduleKeys(), keyPaused), found, func(e entry) error { return plain(d.read(e)) })
 	if !sec.has(keyCron) {
 		found.add(sec.at, errors.New("a schedule needs a line such as cron = 0 9 * * MON"))
 		return
 	}
 	d.hasZone = sec.has(keyZone) || cron.NamesZone(d.cron.Expression)
-	spec := cronwire.Spec{Name: d.cron.Name, Expression: d.cron.Expression, Zone: d.cron.Zone, HasValue: true, Value: string(d.cron.Value)}
+	spec, err := specOf(&d.cron)
+	if err != nil {
+		found.add(sec.at, plain(err))
+		return
+	}
 	found.add(sec.placeOf(keyCron), plain(cron.Normalize(&spec)))
 	d.cron.Expression, d.cron.Zone = spec.Expression, spec.Zone
 	s.schedules = append(s.schedules, d)
+}
+
+// specOf returns a schedule in the form that the broker's rules take, and checks all but its expression and zone.
+func specOf(c *client.Cron) (spec cronwire.Spec, err error) {
+	var headers protocol.Headers
+	for _, h := range c.Headers {
+		if headers, err = headers.Append(h.Name, h.Value); err != nil {
+			return spec, err
+		}
+	}
+	spec = cronwire.Spec{Name: c.Name, Expression: c.Expression, Zone: c.Zone, Headers: string(headers),
+		HasKey: c.Key != nil, Key: string(c.Key), HasValue: c.Value != nil, Value: string(c.Value)}
+	return spec, spec.Check()
 }
 
 func (d *schedule) read(e entry) (err error) {
@@ -80,6 +100,8 @@ func (d *schedule) read(e entry) (err error) {
 		}
 		d.cron.Revision = uint64(n)
 		return settingrules.CheckRevision(d.cron.Revision)
+	case keyPaused:
+		d.pause, err = readPause(e.value)
 	case keyKey:
 		d.cron.Key = []byte(e.value)
 	case keyValue:
@@ -108,11 +130,8 @@ func (d *schedule) readHeader(text string) (err error) {
 		}
 		value, found = strings.CutPrefix(value, ":")
 	}
-	switch {
-	case !found || name == "":
+	if !found || name == "" {
 		return errors.New("expected header = NAME: VALUE")
-	case name == client.HeaderCronName || name == client.HeaderCronTime || name == client.HeaderCronSkipped:
-		return fmt.Errorf("header %s is set by the broker", name)
 	}
 	header := client.Header{Name: name, Value: []byte(strings.TrimPrefix(value, " "))}
 	if err := flow.CheckHeader(header.Name, header.Value); err != nil {
@@ -181,40 +200,112 @@ func (p *plan) planSchedule(ctx context.Context, d *schedule) error {
 	if err != nil {
 		return err
 	}
-	next, a := d.cron, create
-	var before []entry
+	var have client.CronInfo
+	exists := false
 	if state.info != nil {
-		have, err := p.client.DescribeCron(ctx, next.Topic, next.Name, 0)
-		switch {
-		case errors.Is(err, protocol.UnknownCron):
-		case err != nil:
-			return err
-		case have.MessageHidden:
-			return errHiddenMessage
-		default:
-			next, a, before = d.over(have.Cron), update, scheduleEntries(&have.Cron)
-			p.checkRevision(d.section, settingrules.RevisionComparison{Declared: d.cron.Revision, InForce: have.Revision})
-			p.noteSchedule(d, &have)
-		}
-	}
-	changes := scheduleChanges(before, scheduleEntries(&next))
-	if len(changes) > 0 && state.enforced != nil && next.Value != nil {
-		if v := state.enforced.Validate(next.Value); v != nil {
-			p.conflict(d.section, keyValue, fmt.Errorf("its value violates the topic's schema: %s: %s", v.Path, v.Detail))
-		}
-	}
-	p.addStep(d.section, a, changes, func(ctx context.Context) error {
-		if err := p.requireSame(ctx, state); err != nil {
+		have, err = p.client.DescribeCron(ctx, d.cron.Topic, d.cron.Name, 0)
+		if exists = err == nil; !exists && !errors.Is(err, protocol.UnknownCron) {
 			return err
 		}
-		result, err := p.client.PutCron(ctx, next)
-		// A plan cannot see the revision with which a schedule was deleted.
-		if compared := (settingrules.RevisionComparison{Declared: next.Revision, InForce: result.Revision}); compared.Outdated() {
-			return errors.New(compared.Warning())
+		if !exists {
+			have.Revision = protocol.AsError(err).Actual // of its removal
 		}
+	}
+	if have.MessageHidden {
+		return errHiddenMessage
+	}
+	p.checkRevision(d.section, settingrules.RevisionComparison{Declared: d.cron.Revision, InForce: have.Revision})
+
+	next := d.cron
+	put := requestOf(protocol.OpCronPut, 0, next.Topic, nil)
+	put.reads = true
+	define := step{section: d.section, action: create, needs: []request{put}}
+	if exists {
+		next, define.action = d.over(have.Cron), update
+		define.changes = scheduleChanges(scheduleEntries(&have.Cron), scheduleEntries(&next))
+		p.noteSchedule(d, &have)
+	} else {
+		define.changes = scheduleChanges(nil, scheduleEntries(&next))
+		if err := p.countSchedule(ctx, d, state); err != nil {
+			return err
+		}
+	}
+	if len(define.changes) > 0 {
+		p.checkMessage(d, state, &next)
+	}
+
+	write := p.putSchedule
+	if startsPaused := !exists && d.pause.isOn; startsPaused {
+		write, have.Paused = p.createPaused, true
+		define.changes = append(define.changes, change{setting: keyPaused, after: "yes"})
+	}
+	define.run = p.inSameTopic(state, func(ctx context.Context) error { return write(ctx, next) })
+	set := p.client.ResumeCron
+	if d.pause.isOn {
+		set = p.client.PauseCron
+	}
+	toggle := p.inSameTopic(state, func(ctx context.Context) error {
+		_, err := set(ctx, next.Topic, next.Name)
 		return err
 	})
+	p.addPausable(define, d.pause, have.Paused, requestOf(protocol.OpCronPause, 0, next.Topic, nil), toggle)
 	return nil
+}
+
+// countSchedule records a conflict if the topic has no room for one more schedule.
+func (p *plan) countSchedule(ctx context.Context, d *schedule, state *topicState) error {
+	if state.scheduleCount == nil {
+		state.scheduleCount = new(0)
+		if state.info != nil {
+			for _, err := range p.client.Crons(ctx, d.cron.Topic) {
+				if err != nil {
+					return err
+				}
+				*state.scheduleCount++
+			}
+		}
+	}
+	*state.scheduleCount++
+	p.conflict(d.section, "", cron.CheckCount(*state.scheduleCount))
+	return nil
+}
+
+// checkMessage records a conflict if the topic would refuse the message of a schedule.
+func (p *plan) checkMessage(d *schedule, state *topicState, next *client.Cron) {
+	spec, err := specOf(next)
+	p.conflict(d.section, keyValue, cmp.Or(err, cron.CheckSize(&spec, state.setting(protocol.SettingMaxMessageBytes))))
+	if state.enforced == nil || next.Value == nil {
+		return
+	}
+	if v := state.enforced.Validate(next.Value); v != nil {
+		p.conflict(d.section, keyValue, fmt.Errorf("its value violates the topic's schema: %s: %s", v.Path, v.Detail))
+	}
+}
+
+// putSchedule fails if the broker ignores the definition for its revision.
+func (p *plan) putSchedule(ctx context.Context, c client.Cron) error {
+	result, err := p.client.PutCron(ctx, c)
+	compared := settingrules.RevisionComparison{Declared: c.Revision, InForce: result.Revision}
+	if compared.Outdated() {
+		return errors.New(compared.Warning())
+	}
+	return err
+}
+
+// createPaused creates a schedule that never fires. No request does that, so until it is paused it has a time that is
+// almost a year away. If apply is interrupted meanwhile, the next run finds that time to differ.
+func (p *plan) createPaused(ctx context.Context, c client.Cron) error {
+	const daysAgo = 3 // past in every zone
+	day := time.Now().AddDate(0, 0, -daysAgo)
+	dormant := c
+	dormant.Expression = fmt.Sprintf("0 0 %d %d *", day.Day(), day.Month())
+	if err := p.putSchedule(ctx, dormant); err != nil {
+		return err
+	}
+	if _, err := p.client.PauseCron(ctx, c.Topic, c.Name); err != nil {
+		return err
+	}
+	return p.putSchedule(ctx, c)
 }
 
 // noteSchedule notes what applying the section leaves as it is.

@@ -36,7 +36,7 @@ type schema struct {
 
 func (s *Set) readSchema(sec *section, found *problems) {
 	d := &schema{section: sec, topic: sec.names[0]}
-	found.add(sec.at, plain(protocol.ValidClientTopic(d.topic)))
+	found.add(sec.at, plain(checkTopicName(d.topic)))
 	if sec.has(keyDocument) == sec.has(keyFile) {
 		found.add(sec.at, errors.New("a schema needs either document or file"))
 	}
@@ -82,12 +82,7 @@ func (p *plan) planSchema(ctx context.Context, d *schema) error {
 	if err != nil {
 		return err
 	}
-	var have client.Schema
-	if state.info != nil {
-		if have, err = p.client.DescribeSchema(ctx, d.topic, 0); err != nil && !errors.Is(err, protocol.UnknownSchema) {
-			return err
-		}
-	}
+	have := state.schema
 	mode := d.mode
 	switch {
 	case mode == "" && have.Mode == client.SchemaWarn:
@@ -96,37 +91,59 @@ func (p *plan) planSchema(ctx context.Context, d *schema) error {
 	case mode == "":
 		mode = client.SchemaEnforce
 	}
+	state.enforced = nil
 	if mode == client.SchemaEnforce {
 		state.enforced = d.compiled
-		if durability, known := state.after.Get(protocol.SettingDurability); known && durability == uint64(protocol.LevelNone) {
-			p.conflict(d.section, keyMode, errors.New("an enforced schema needs a durability of at least written"))
-		}
 	}
+	p.conflict(d.section, keyMode, state.checkSchemaMode(mode))
 
 	// A topic that this plan creates has no producers that a schema could surprise.
 	needsYes := mode == client.SchemaEnforce && state.info != nil
 	var changes []change
 	if !sameJSON(string(have.Document), d.document) {
-		changes = append(changes, change{keyDocument, string(have.Document), d.document, needsYes})
+		changes = append(changes, change{setting: keyDocument, needsYes: needsYes,
+			before: string(have.Document), after: d.document})
 	}
 	if mode != have.Mode {
-		changes = append(changes, change{keyMode, string(have.Mode), string(mode), needsYes})
+		changes = append(changes, change{setting: keyMode, needsYes: needsYes,
+			before: string(have.Mode), after: string(mode)})
 	}
-	if needsYes && len(changes) > 0 {
+	if len(changes) == 0 {
+		return nil
+	}
+	if needsYes {
 		p.noteViolations(ctx, d)
 	}
 	a := update
 	if have.Version == 0 {
 		a = create
 	}
-	p.addStep(d.section, a, changes, func(ctx context.Context) error {
-		if err := p.requireSame(ctx, state); err != nil {
-			return err
-		}
-		_, _, err := p.client.SetSchema(ctx, d.topic, []byte(d.document), mode)
+	put := requestOf(protocol.OpSchemaPut, 0, d.topic, nil)
+	if put.adds.SchemaBytes, err = p.schemaGrowth(ctx, d, have.Version); err != nil {
 		return err
-	})
+	}
+	p.addStep(step{section: d.section, action: a, changes: changes, needs: []request{put},
+		run: p.inSameTopic(state, func(ctx context.Context) error {
+			_, _, err := p.client.SetSchema(ctx, d.topic, []byte(d.document), mode)
+			return err
+		})})
 	return nil
+}
+
+// checkSchemaMode returns the broker's refusal of a mode with the durability that the topic gets. The mode is empty for
+// a topic without a schema.
+func (t *topicState) checkSchemaMode(mode client.SchemaMode) error {
+	history := schemawire.History{{Warn: mode != client.SchemaEnforce}}
+	return history.CheckFloor(protocol.Level(t.setting(protocol.SettingDurability)))
+}
+
+// schemaGrowth returns how many bytes the version after latest adds. It may displace the oldest one.
+func (p *plan) schemaGrowth(ctx context.Context, d *schema, latest uint32) (uint32, error) {
+	if latest < schemawire.MaxVersions {
+		return uint32(len(d.document)), nil
+	}
+	oldest, err := p.client.DescribeSchema(ctx, d.topic, latest-schemawire.MaxVersions+1)
+	return uint32(max(0, len(d.document)-len(oldest.Document))), err
 }
 
 // noteViolations notes whether the topic's recent messages would fail a schema.

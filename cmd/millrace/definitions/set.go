@@ -29,6 +29,8 @@ const (
 	kindUser     = "user"
 	kindRole     = "role"
 	kindEveryone = "everyone"
+
+	kindPrincipal = "principal" // a name that has rules and need not be a user, such as that of a certificate
 )
 
 // kind describes a kind of section.
@@ -45,6 +47,7 @@ func kinds() []kind {
 		{kindSchema, []string{"TOPIC"}, (*Set).readSchema},
 		{kindSchedule, []string{"TOPIC", "NAME"}, (*Set).readSchedule},
 		{kindUser, []string{"NAME"}, (*Set).readSubject},
+		{kindPrincipal, []string{"NAME"}, (*Set).readSubject},
 		{kindRole, []string{"NAME"}, (*Set).readSubject},
 		{kindEveryone, nil, (*Set).readSubject},
 	}
@@ -79,7 +82,7 @@ func (s *Set) DropUsers() bool {
 	return had
 }
 
-// Read parses files of definitions; - is standard input. Its error lists every mistake, with its file and line.
+// Read parses files of definitions; - is standard input. Its error lists the mistakes, with their files and lines.
 func Read(ctx context.Context, c *cli.Call, names ...string) (*Set, error) {
 	set := &Set{declared: map[string]place{}}
 	var found problems

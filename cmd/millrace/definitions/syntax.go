@@ -27,9 +27,12 @@ func (p place) String() string { return fmt.Sprintf("%s:%d", p.file, p.line) }
 // problems collects mistakes, so that one run reports all of them.
 type problems config.Problems
 
-// add records err, unless it is nil.
+// maxProblems bounds the report on a file that is something else altogether.
+const maxProblems = 100
+
+// add records err, unless it is nil or there are maxProblems already.
 func (p *problems) add(at place, err error) {
-	if err != nil {
+	if err != nil && len(*p) < maxProblems {
 		*p = append(*p, config.Problem{Origin: config.Origin{Source: config.SourceFile, Name: at.file, Line: at.line}, Message: err.Error()})
 	}
 }

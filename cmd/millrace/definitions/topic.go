@@ -8,8 +8,12 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -22,11 +26,16 @@ type topic struct {
 
 func (s *Set) readTopic(sec *section, found *problems) {
 	t := &topic{section: sec, name: sec.names[0]}
-	found.add(sec.at, plain(protocol.ValidClientTopic(t.name)))
+	found.add(sec.at, plain(checkTopicName(t.name)))
 	sec.readEntries(settingNames(protocol.Settings), found, func(e entry) error {
 		return s.readSetting(&t.settings, protocol.Settings, e)
 	})
 	s.topics = append(s.topics, t)
+}
+
+// checkTopicName refuses the names that a client cannot give a topic.
+func checkTopicName(name string) error {
+	return cmp.Or(protocol.ValidClientTopic(name), kafkawire.RefuseConfigTopic(name))
 }
 
 func (p *plan) planTopic(ctx context.Context, t *topic) error {
@@ -34,56 +43,152 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 	if err != nil {
 		return err
 	}
-	if state.info != nil && settingrules.HasRevision(t.settings) {
+	if state.info == nil {
+		return p.planNewTopic(ctx, t, state)
+	}
+	if settingrules.HasRevision(t.settings) {
 		if t, err = p.completed(ctx, t, state.info); err != nil {
 			return err
 		}
 	}
-	state.after = slices.Concat(t.settings, state.after) // Get finds the first
-	if state.info == nil {
-		p.conflict(t.section, "", manage.CheckSettingsChange(t.name, nil, t.settings))
-		p.addStep(t.section, create, newSettings(t.settings), func(ctx context.Context) error {
-			_, err := p.client.CreateTopic(ctx, t.name, t.settings, true)
-			return err
-		})
-		return nil
-	}
-
 	have := state.info.Settings
-	request, changes := t.changes(have)
-	p.checkRevision(t.section, settingrules.CompareTopicRevision(t.settings, have))
-	blamed := ""
-	if n, isChanged := request.Get(protocol.SettingPartitions); isChanged && n < uint64(len(state.info.Partitions)) {
-		blamed = "partitions"
-	}
-	// The request lacks a limit that the topic has already, so the limits of the whole section are checked too.
-	refusal := cmp.Or(manage.CheckSettingsChange(t.name, have, request), settingrules.CheckLimits(have, t.settings))
-	if refusal == nil {
-		refusal = manage.CheckMovingKeys(ctx, p.client, t.name, request)
-	}
-	p.conflict(t.section, blamed, refusal)
+	differing := t.differing(have)
+	state.after = meta.Merge(have, differing)
+	p.checkTopicChange(t, state, differing)
+
 	defaults, err := p.client.TopicDefaults(ctx, t.name)
 	if err != nil {
 		return err
 	}
 	isBrokersDefault := func(s protocol.Setting) bool { return slices.Contains(defaults, s) }
 	p.noteKeptSettings(t.section, slices.DeleteFunc(slices.Clone(have), isBrokersDefault), t.settings)
-	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, request)
+	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, differing)
 	for _, warning := range removal.Warnings() {
 		p.note(t.section, "%s", warning)
 	}
-	p.addStep(t.section, update, changes, func(ctx context.Context) error {
-		ctx, err := binding.Observe(ctx, p.client, protocol.OpTopicAlter, t.name, "")
-		if err != nil {
+
+	var first, last protocol.TopicSettings
+	for _, s := range differing {
+		if waitsForDependents(have, s) {
+			last = append(last, s)
+		} else {
+			first = append(first, s)
+		}
+	}
+	p.addStep(p.alterTopic(t, state, first))
+	if len(last) > 0 {
+		p.deferred = append(p.deferred, p.alterTopic(t, state, last))
+	}
+	return p.noteUndeclared(ctx, t, state)
+}
+
+func (p *plan) planNewTopic(ctx context.Context, t *topic, state *topicState) error {
+	if p.defaults == nil {
+		var reply settingrules.TopicLabelReply
+		err := p.client.Ask(ctx, protocol.OpTopicLabels, "", nil, &reply)
+		// The built-in defaults stand in for a caller who may not see the broker's.
+		if err != nil && !errors.Is(err, protocol.Denied) {
 			return err
 		}
-		if err := p.requireSame(ctx, state); err != nil {
+		p.defaults = append(protocol.TopicSettings{}, reply.Defaults...)
+	}
+	settings := protocol.TopicSettings(t.settings)
+	state.after = meta.Merge(p.defaults, settings)
+	_, err := catalog.SettingsOf(settings, p.defaults)
+	p.conflict(t.section, "", cmp.Or(err, settingrules.CheckLags(settings), settingrules.CheckLimits(nil, settings)))
+
+	creation := requestOf(protocol.OpTopicCreate, 0, t.name, &settings)
+	creation.adds = rpc.Growth{Topics: 1, Partitions: uint32(state.setting(protocol.SettingPartitions))}
+	p.addStep(step{section: t.section, action: create, changes: newSettings(settings),
+		needs: []request{creation},
+		run: func(ctx context.Context) error {
+			_, err := p.client.CreateTopic(ctx, t.name, settings, true)
 			return err
+		}})
+	return nil
+}
+
+// checkTopicChange records what is wrong with the settings that a topic would have. The queues and the schema that the
+// file declares are checked with their own sections.
+func (p *plan) checkTopicChange(t *topic, state *topicState, differing protocol.TopicSettings) {
+	have := state.info.Settings
+	p.checkRevision(t.section, settingrules.CompareTopicRevision(t.settings, have))
+	blamed := ""
+	if n, isChanged := differing.Get(protocol.SettingPartitions); isChanged && n < uint64(len(state.info.Partitions)) {
+		blamed = "partitions"
+	}
+	// differing lacks a limit that the topic has already, so the limits of the whole section are checked too.
+	refusal := cmp.Or(manage.CheckSettingsChange(t.name, have, differing), settingrules.CheckLimits(have, t.settings))
+	p.conflict(t.section, blamed, refusal)
+	if ttl, isChanged := differing.Get(protocol.SettingTTL); isChanged {
+		for _, q := range state.queues {
+			if !p.set.declares(kindQueue, t.name, q.Name) {
+				p.conflict(t.section, "ttl", settingrules.CheckTTL(q.Name, q.Settings, catalog.Millis(ttl)))
+			}
 		}
-		_, err = p.client.AlterTopic(ctx, t.name, request)
-		return err
+	}
+	if !p.set.declares(kindSchema, t.name) {
+		p.conflict(t.section, "durability", state.checkSchemaMode(state.schema.Mode))
+	}
+}
+
+// waitsForDependents reports whether a topic's queues or schema can forbid a change until they have changed themselves.
+// The opposite changes can only allow them more. Neither setting limits another of the topic while it waits.
+func waitsForDependents(have protocol.TopicSettings, s protocol.Setting) bool {
+	switch s.ID {
+	case protocol.SettingTTL:
+		return settingrules.StricterAfter(have, protocol.TopicSettings{s}).TTL
+	case protocol.SettingDurability:
+		return protocol.Level(s.Value) == protocol.LevelNone
+	}
+	return false
+}
+
+// alterTopic returns the step that changes some of a topic's settings.
+func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettings) step {
+	have := state.info.Settings
+	cleanup := protocol.Cleanup(state.setting(protocol.SettingCleanup))
+	var changes []change
+	for _, s := range list {
+		old, _ := settingrules.TopicDiffers(have, s)
+		c, _ := changeOf(s, old)
+		c.needsYes = settingrules.Risky(s, old, cleanup)
+		changes = append(changes, c)
+	}
+	// Every request has the revision, so that none can undo a newer deployment.
+	if revision, isNamed := protocol.TopicSettings(t.settings).Get(protocol.SettingTopicRevision); isNamed {
+		list = meta.Merge(list, protocol.TopicSettings{{ID: protocol.SettingTopicRevision, Value: revision}})
+	}
+	return step{section: t.section, action: update, changes: changes,
+		needs: []request{state.alteration(list)},
+		run: func(ctx context.Context) error {
+			ctx, err := binding.Observe(ctx, p.client, protocol.OpTopicAlter, t.name, "")
+			if err != nil {
+				return err
+			}
+			if err := p.requireSame(ctx, state); err != nil {
+				return err
+			}
+			_, err = p.client.AlterTopic(ctx, t.name, list)
+			return err
+		}}
+}
+
+// alteration describes the request that changes some of the topic's settings.
+func (t *topicState) alteration(list protocol.TopicSettings) request {
+	partitions, grows := list.Get(protocol.SettingPartitions)
+	_, setsHash := list.Get(protocol.SettingKeyHash)
+	// The PREFLIGHT of release 0.9.0 completes the list with the broker's defaults, so it gets the topic's settings.
+	whole := slices.DeleteFunc(meta.Merge(t.info.Settings, list), func(s protocol.Setting) bool {
+		return s.ID == protocol.SettingPartitions && !grows || s.ID == protocol.SettingKeyHash && !setsHash
 	})
-	return p.noteUndeclared(ctx, t)
+	whole = settingrules.KnownTopicSettings(whole)
+	r := requestOf(protocol.OpTopicAlter, 0, t.info.Name, &whole)
+	if grows {
+		added := uint32(partitions) - uint32(len(t.info.Partitions))
+		r.adds = rpc.Growth{Partitions: added, Queues: added * uint32(len(t.queues))}
+	}
+	return r
 }
 
 // completed returns a section with a revision as the change that also resets what it omits.
@@ -102,44 +207,22 @@ func (p *plan) completed(ctx context.Context, t *topic, info *protocol.TopicInfo
 	return &whole, nil
 }
 
-// changes compares the section with a topic's settings. The request has those that differ, and the revision.
-func (t *topic) changes(have protocol.TopicSettings) (request protocol.TopicSettings, changes []change) {
-	removing := settingrules.Removing(have, t.settings)
+// differing returns the settings of the section that a topic does not have.
+func (t *topic) differing(have protocol.TopicSettings) (list protocol.TopicSettings) {
 	for _, s := range t.settings {
 		old, applies := settingrules.TopicDiffers(have, s)
-		c, differs := changeOf(s, old)
-		if applies && differs {
-			c.needsYes = slices.Contains(removing, c.setting) || weakensTopic(s, old)
-			changes = append(changes, c)
-		}
-		if applies && differs || s.ID == protocol.SettingTopicRevision {
-			request = append(request, s)
+		if _, differs := changeOf(s, old); applies && differs {
+			list = append(list, s)
 		}
 	}
-	return request, changes
-}
-
-// weakensTopic reports whether a changed setting moves keys, or protects messages less than its old value.
-func weakensTopic(s protocol.Setting, old uint64) bool {
-	switch s.ID {
-	case protocol.SettingPartitions, protocol.SettingCleanup, protocol.SettingKeyHash:
-		return true
-	case protocol.SettingDurability, protocol.SettingReplicas, protocol.SettingTopicRevision:
-		return s.Value < old
-	case protocol.SettingReplicaAck:
-		return s.Value > old // from quorum to leader
-	}
-	return false
+	return list
 }
 
 // noteUndeclared notes the queues, schedules and schema of a topic that have no section.
-func (p *plan) noteUndeclared(ctx context.Context, t *topic) error {
-	for q, err := range p.client.Subscriptions(ctx, t.name) {
-		if err != nil {
-			return err
-		}
-		if q.Spec.Name != settingrules.DeadLetterQueue && !p.set.declares(kindQueue, t.name, q.Spec.Name) {
-			p.noteExtra(fmt.Sprintf("%s: queue %s", t.section, quoteWord(q.Spec.Name)))
+func (p *plan) noteUndeclared(ctx context.Context, t *topic, state *topicState) error {
+	for _, q := range state.queues {
+		if q.Name != settingrules.DeadLetterQueue && !p.set.declares(kindQueue, t.name, q.Name) {
+			p.noteExtra(fmt.Sprintf("%s: queue %s", t.section, quoteWord(q.Name)))
 		}
 	}
 	for s, err := range p.client.Crons(ctx, t.name) {
@@ -150,14 +233,8 @@ func (p *plan) noteUndeclared(ctx context.Context, t *topic) error {
 			p.noteExtra(fmt.Sprintf("%s: schedule %s", t.section, s.Name))
 		}
 	}
-	if p.set.declares(kindSchema, t.name) {
-		return nil
-	}
-	switch _, err := p.client.DescribeSchema(ctx, t.name, 0); {
-	case err == nil:
+	if state.schema.Version != 0 && !p.set.declares(kindSchema, t.name) {
 		p.noteExtra(fmt.Sprintf("%s: its schema", t.section))
-	case !errors.Is(err, protocol.UnknownSchema) && !errors.Is(err, protocol.Unsupported):
-		return err
 	}
 	return nil
 }
