@@ -46,15 +46,15 @@ type idSearchReply struct {
 
 // CatchUp implements partition.Topic. Just after a failure it fails at once, so that the partitions of a connection do not
 // wait one after another while the metadata has no quorum.
-func (t topicHooks) CatchUp(ctx context.Context) error {
+func (t topicHooks) CatchUp(ctx context.Context) (tried bool, err error) {
 	if failed := t.broker.failedCatchUp.Load(); failed.isRecent() {
-		return failed.err
+		return false, failed.err
 	}
-	err := t.broker.catalog.sync(ctx)
+	err = t.broker.catalog.sync(ctx)
 	if err != nil {
 		t.broker.failedCatchUp.Store(&failedCall{time.Now(), err})
 	}
-	return err
+	return true, err
 }
 
 // AskForIDs asks every partition of the topic, with one call to each node that leads any.

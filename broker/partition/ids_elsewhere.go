@@ -120,8 +120,10 @@ func (p *Core) learnOfGrowth(r *ids.Run) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), catchUpPatience)
 	defer cancel()
-	err := p.topic.CatchUp(ctx)
-	p.sharedIDs.CaughtUp.Store(true)
+	tried, err := p.topic.CatchUp(ctx)
+	if tried {
+		p.sharedIDs.CaughtUp.Store(true)
+	}
 	if err != nil && producerKnowsMore {
 		return &protocol.Error{Code: protocol.NoQuorum, Detail: "the partition's leader has not yet learned of the topic's new partitions",
 			Hint: "nothing was stored; send it again"}

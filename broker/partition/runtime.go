@@ -86,8 +86,8 @@ type Topic interface {
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
 	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on every partition of this topic, for a publish to the partition asker.
 	AskForIDs(asker uint32, q ids.Query) (ids.Answer, error)
-	// CatchUp brings this node's copy of the cluster's metadata up to date.
-	CatchUp(ctx context.Context) error
+	// CatchUp brings this node's copy of the cluster's metadata up to date. Just after a failure, it fails without trying.
+	CatchUp(ctx context.Context) (tried bool, err error)
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
 	// KeepsBacklog reports whether a subscription has the label settingrules.KeepsBacklog. It takes no lock.

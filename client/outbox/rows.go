@@ -143,10 +143,13 @@ func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) 
 	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.seq, &r.line)
 	})
+	if err != nil {
+		return fmt.Errorf("converting rows %d to %d to UTF-8: %w", page[0].seq, page[len(page)-1].seq, err)
+	}
 	for _, r := range converted {
 		unconverted[r.seq].line = r.line
 	}
-	return err
+	return nil
 }
 
 // makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With
