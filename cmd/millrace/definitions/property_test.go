@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
@@ -164,14 +166,26 @@ func (a *author) rules() {
 	}
 }
 
-// probedRights calls f for each right that the random files can give to one of their users.
+// principals are the subjects of certificates: of a user, of users that later files create, and of no user.
+var principals = []string{"CN=u0", "CN=u3", "CN=u5", "CN=till"}
+
+// viewOf returns the rights of a user, or of the certificate with a subject that has only a common name.
+func viewOf(t *auth.Table, name string) *auth.View {
+	commonName, isSubject := strings.CutPrefix(name, "CN=")
+	if !isSubject {
+		return t.View(name)
+	}
+	user, aliases := certs.Certificate{Subject: name, CommonName: commonName}.Principal(t, nil)
+	return aliases.Table(t, user).View(user)
+}
+
+// probedRights calls f for each right that the random files can give to one of their users or principals.
 func probedRights(users int, f func(what string, isIn func(*auth.Table) bool)) {
-	for n := range users {
-		user := fmt.Sprint("u", n)
+	for _, name := range append(strings.Fields(repeated(users, "u%d")), principals...) {
 		for _, topic := range []string{"a", "b"} {
 			for _, right := range []protocol.Right{protocol.RightRead, protocol.RightWrite, protocol.RightAlter} {
-				f(fmt.Sprintf("%s may %s %s", user, right, topic), func(t *auth.Table) bool {
-					return t.View(user).Allows(access.ResourceTopic, topic, right)
+				f(fmt.Sprintf("%s may %s %s", name, right, topic), func(t *auth.Table) bool {
+					return viewOf(t, name).Allows(access.ResourceTopic, topic, right)
 				})
 			}
 		}
@@ -200,6 +214,10 @@ func TestAnyValidFileFollowsAnyOtherAndGrantsNothingInBetween(t *testing.T) {
 						a.line("[%s]", header)
 						a.rules()
 					}
+					for _, name := range principals {
+						a.line("[principal %s]", name)
+						a.rules()
+					}
 					file := a.finish()
 					pair := fmt.Sprintf("round %d, from\n%s\nto\n%s", round, previous, file)
 
@@ -209,11 +227,13 @@ func TestAnyValidFileFollowsAnyOtherAndGrantsNothingInBetween(t *testing.T) {
 					require.Equal(t, cli.ExitOK, got.code, "%s\n%s", got.stderr, pair)
 					after := w.guard.Table()
 					probedRights(users, func(what string, isIn func(*auth.Table) bool) {
-						for _, between := range append(interrupted, repeated...) {
-							if !isIn(before) && !isIn(after) {
+						was, is := isIn(before), isIn(after)
+						mayLapse := !keepsRoles || strings.HasPrefix(what, "CN=")
+						for _, between := range slices.Compact(slices.Concat(interrupted, repeated)) {
+							if !was && !is {
 								require.False(t, isIn(between), "%s in %s", what, pair)
 							}
-							if keepsRoles && isIn(before) && isIn(after) {
+							if was && is && !mayLapse {
 								require.True(t, isIn(between), "not always: %s in %s", what, pair)
 							}
 						}
@@ -225,6 +245,35 @@ func TestAnyValidFileFollowsAnyOtherAndGrantsNothingInBetween(t *testing.T) {
 				duplicate.apply(cli.ExitOK, exported, "--yes")
 				duplicate.apply(cli.ExitOK, previous, "--check")
 				require.Equal(t, exported, duplicate.export())
+			})
+		})
+	}
+}
+
+func TestACertificateGainsNothingInBetween(t *testing.T) {
+	const (
+		readsAll = "[principal CN=till]\nallow = read topic:*\n"
+		writes   = "[principal CN=till]\nallow = write topic:b\n"
+		nothing  = "[principal CN=till]\n"
+		public   = "[everyone]\nallow = read topic:a\n"
+		consumer = "[user till]\nroles = consumer\n[role consumer]\ndeny = read topic:a\n"
+	)
+	for name, files := range map[string][2]string{
+		"first rule":          {public, "[everyone]\n" + writes},
+		"last rule":           {writes, public + nothing},
+		"gains a denied role": {"[user till]\n" + writes, consumer + readsAll},
+		"loses a denied role": {consumer + readsAll, "[user till]\n" + writes},
+		"becomes a user":      {writes, consumer + readsAll + public},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				w := watched(t, 1, nil)
+				w.apply(cli.ExitOK, files[0], "--yes")
+				tables, got := w.applyUntil(-1, files[1])
+				require.Equal(t, cli.ExitOK, got.code, got.stderr)
+				for _, table := range append(tables, w.guard.Table()) {
+					require.False(t, viewOf(table, "CN=till").Allows(access.ResourceTopic, "a", protocol.RightRead))
+				}
 			})
 		})
 	}
