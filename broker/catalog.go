@@ -659,7 +659,7 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 		err = cmp.Or(t.schemas().CheckFloor(s.MinDurability), settingrules.CheckLags(s.List()))
 	}
 	if err == nil && s.TTL != old.TTL {
-		err = t.checkQueuesAllow(s.TTL)
+		err = t.checkQueuesAllow(s.TTL, nil)
 	}
 	if err == nil {
 		err = t.admitPartitions(s.Partitions)

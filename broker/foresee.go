@@ -1,8 +1,10 @@
 package broker
 
 import (
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 )
@@ -34,6 +36,16 @@ func (b *Broker) ForeseeMemory(topic string, kind budget.Kind, m *rpc.Rehearsal)
 		id = t.id
 	}
 	return b.rt.Memory.Foresee(id, topic, kind, bytes(m.InTopic), elsewhere)
+}
+
+// ForeseeTTL checks a change of a topic's ttl against its queues, except those that it skips.
+func (b *Broker) ForeseeTTL(topic string, changes protocol.TopicSettings, skips func(queue string) bool) error {
+	ttl, setsTTL := changes.Get(protocol.SettingTTL)
+	t, exists := b.topics.get(topic)
+	if !setsTTL || !exists || t.outdates(changes) {
+		return nil
+	}
+	return t.checkQueuesAllow(catalog.Millis(ttl), skips)
 }
 
 // ForeseeSchemas checks the limit on the size of a cluster's schemas. A standalone broker has none.

@@ -171,11 +171,14 @@ func (t *Topic) queueRules() settingrules.QueueTopic {
 	return settingrules.QueueTopic{Name: t.name, TTL: t.Settings().TTL}
 }
 
-// checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with.
-func (t *Topic) checkQueuesAllow(ttl time.Duration) error {
+// checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with. skips may be nil.
+func (t *Topic) checkQueuesAllow(ttl time.Duration, skips func(queue string) bool) error {
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(t.subs.byName)) {
+		if skips != nil && skips(name) {
+			continue
+		}
 		if err := settingrules.CheckTTL(name, t.subs.byName[name].spec.Settings, ttl); err != nil {
 			return err
 		}

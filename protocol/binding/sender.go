@@ -112,12 +112,17 @@ type Client interface {
 // is asked to confirm. name is the queue, schedule or group in the request's arguments, if it has one. With an older
 // broker, and with an error, it returns ctx.
 func Observe(ctx context.Context, c Client, op protocol.Opcode, key, name string) (context.Context, error) {
+	return ObserveArgs(ctx, c, op, key, leadingArgs(op, name))
+}
+
+// ObserveArgs is Observe for a request whose rights depend on all of its arguments, as those of TOPIC_ALTER do.
+func ObserveArgs(ctx context.Context, c Client, op protocol.Opcode, key string, args []byte) (context.Context, error) {
 	hello, err := c.Broker(ctx)
 	if err != nil || hello.Features&protocol.FeatureBind == 0 {
 		return ctx, err
 	}
 	var reply Reply
-	if err := c.Ask(ctx, protocol.OpBind, key, &Request{Opcode: op, Args: string(leadingArgs(op, name))}, &reply); err != nil {
+	if err := c.Ask(ctx, protocol.OpBind, key, &Request{Opcode: op, Args: string(args)}, &reply); err != nil {
 		return ctx, err
 	}
 	s, err := reply.scope(op)

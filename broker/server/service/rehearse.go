@@ -2,6 +2,8 @@ package service
 
 import (
 	"cmp"
+	"errors"
+	"strings"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/protocol"
@@ -12,7 +14,7 @@ import (
 var _ = serve(protocol.OpRehearse, func(c *call, m *rpc.Rehearsal) (Reply, error) {
 	reply, err := c.preflight(&m.Request)
 	if err == nil {
-		err = cmp.Or(c.checkGrowth(m), c.checkOwnCertificate(&m.Request))
+		err = cmp.Or(c.checkGrowth(m), c.checkHiddenQueues(&m.Request), c.checkOwnCertificate(&m.Request))
 	}
 	if err != nil {
 		return nil, err
@@ -20,7 +22,7 @@ var _ = serve(protocol.OpRehearse, func(c *call, m *rpc.Rehearsal) (Reply, error
 	return reply, nil
 })
 
-// checkGrowth checks only the limits that the request itself can meet, because a refusal shows the broker's figures.
+// checkGrowth checks only the limits that the request itself can meet.
 func (c *call) checkGrowth(m *rpc.Rehearsal) error {
 	if m.Total == (rpc.Growth{}) {
 		return nil
@@ -33,15 +35,43 @@ func (c *call) checkGrowth(m *rpc.Rehearsal) error {
 			overQuota = c.checkTopicQuota(c.key, c.Guard.Table(), int(m.Total.Topics)-1)
 		}
 		overLimit := cmp.Or(b.ForeseeTopics(m), b.ForeseePartitions(m))
-		return cmp.Or(overQuota, overLimit, b.ForeseeMemory(c.key, budget.Partitions, m))
+		return cmp.Or(overQuota, c.hideFigures(cmp.Or(overLimit, b.ForeseeMemory(c.key, budget.Partitions, m))))
 	case protocol.OpTopicAlter:
-		return cmp.Or(b.ForeseePartitions(m), b.ForeseeMemory(c.key, budget.Partitions, m))
+		return c.hideFigures(cmp.Or(b.ForeseePartitions(m), b.ForeseeMemory(c.key, budget.Partitions, m)))
 	case protocol.OpSubscriptionCreate:
-		return b.ForeseeMemory(c.key, budget.Queues, m)
+		return c.hideFigures(b.ForeseeMemory(c.key, budget.Queues, m))
 	case protocol.OpSchemaPut:
-		return b.ForeseeSchemas(m)
+		return c.hideFigures(b.ForeseeSchemas(m))
 	}
 	return nil
+}
+
+// hideFigures removes the broker's totals from a refusal, unless the caller may describe the cluster. Any caller can
+// get a refusal by stating a large growth.
+func (c *call) hideFigures(err error) error {
+	refusal, isRefusal := errors.AsType[*protocol.Error](err)
+	if !isRefusal || c.may(protocol.RightDescribe, access.ResourceCluster, "") {
+		return err
+	}
+	hidden := *refusal
+	hidden.Actual, hidden.Limit = 0, 0
+	if !strings.Contains(hidden.Detail, hidden.Setting) {
+		hidden.Detail += " would exceed " + hidden.Setting
+	}
+	return &hidden
+}
+
+// checkHiddenQueues checks a new ttl against the queues that the caller may not describe. The caller checks the others
+// itself, because its earlier requests may change them.
+func (c *call) checkHiddenQueues(m *rpc.Preflight) error {
+	if c.gate == nil || m.Opcode != protocol.OpTopicAlter || m.Args == "" {
+		return nil
+	}
+	var changes protocol.TopicSettings
+	if err := changes.Decode([]byte(m.Args)); err != nil {
+		return err
+	}
+	return c.Broker.ForeseeTTL(c.key, changes, c.visible(access.ResourceGroup))
 }
 
 // checkOwnCertificate refuses a change of users or rules that would lock out the caller's certificate.

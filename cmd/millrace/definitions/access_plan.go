@@ -33,13 +33,13 @@ func (p *plan) planAccess(ctx context.Context) (err error) {
 			when := order.phaseOf(e)
 			rules[when] = append(rules[when], e)
 		}
-		isChanged := len(edits) > 0
+		mayLoseAccess := slices.ContainsFunc(edits, func(e ruleEdit) bool { return !e.addsAllow() })
 		if d.kind == kindUser {
 			s, when := p.userStep(d)
 			users[when] = append(users[when], s)
-			isChanged = isChanged || len(s.changes) > 0
+			mayLoseAccess = mayLoseAccess || len(s.changes) > 0
 		}
-		if isChanged && d.who.Subject == access.SubjectUser && d.who.Name == caller {
+		if mayLoseAccess && d.who.Subject == access.SubjectUser && d.who.Name == caller {
 			p.conflict(d.section, "", errOwnUser)
 		}
 	}
@@ -134,6 +134,8 @@ type ruleEdit struct {
 	rule   access.Rule
 	row    change
 }
+
+func (e ruleEdit) addsAllow() bool { return e.action == access.Add && isAllow(e.rule) }
 
 // ruleEdits makes the rules of a subject those of its section, except that it removes no revocation and no Kafka ACL.
 func (p *plan) ruleEdits(d *subject) (edits []ruleEdit) {

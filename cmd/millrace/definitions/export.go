@@ -123,12 +123,12 @@ func (x *exporter) writeTopic(ctx context.Context, name string) error {
 	cleanup, _ := info.Settings.Get(protocol.SettingCleanup)
 	var list []protocol.Setting
 	for _, spec := range protocol.Settings {
-		if !settingrules.Applies(protocol.Cleanup(cleanup), spec.ID) { // apply would refuse it
-			continue
-		}
 		value, isListed := info.Settings.Get(spec.ID)
 		if !isListed {
 			value = spec.Default
+		}
+		if value != 0 && !settingrules.Applies(protocol.Cleanup(cleanup), spec.ID) { // apply would refuse it
+			continue
 		}
 		brokerDefault, hasDefault := reply.Defaults.Get(spec.ID)
 		placesKeys := spec.ID == protocol.SettingPartitions || spec.ID == protocol.SettingKeyHash

@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -18,6 +19,8 @@ type request struct {
 	key   string
 	adds  rpc.Growth
 	reads bool // it also needs the right read on the topic
+
+	preflightArgs string // optional; replaces Args for a broker that lacks REHEARSE
 }
 
 // requestOf describes a request. Its args are needed only if they decide whether it is refused.
@@ -61,7 +64,7 @@ func (r *rehearsal) check(ctx context.Context, requests []request) error {
 			continue
 		}
 		r.asked[next] = true
-		reply, err := r.ask(ctx, next.key, m)
+		reply, err := r.ask(ctx, next, m)
 		if err != nil {
 			return err
 		}
@@ -72,13 +75,14 @@ func (r *rehearsal) check(ctx context.Context, requests []request) error {
 	return nil
 }
 
-func (r *rehearsal) ask(ctx context.Context, key string, m *rpc.Rehearsal) (reply rpc.PreflightReply, err error) {
+func (r *rehearsal) ask(ctx context.Context, next request, m *rpc.Rehearsal) (reply rpc.PreflightReply, err error) {
 	if !r.onlyPreflight {
-		err = r.client.Ask(ctx, protocol.OpRehearse, key, m, &reply)
+		err = r.client.Ask(ctx, protocol.OpRehearse, next.key, m, &reply)
 		r.onlyPreflight = errors.Is(err, protocol.Unsupported)
 	}
 	if r.onlyPreflight {
-		err = r.client.Ask(ctx, protocol.OpPreflight, key, &m.Request, &reply)
+		next.Args = cmp.Or(next.preflightArgs, next.Args)
+		err = r.client.Ask(ctx, protocol.OpPreflight, next.key, &next.Preflight, &reply)
 	}
 	return reply, err
 }

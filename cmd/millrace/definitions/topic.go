@@ -61,7 +61,10 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 		return err
 	}
 	isBrokersDefault := func(s protocol.Setting) bool { return slices.Contains(defaults, s) }
-	p.noteKeptSettings(t.section, slices.DeleteFunc(slices.Clone(have), isBrokersDefault), t.settings)
+	cleanup := protocol.Cleanup(state.setting(protocol.SettingCleanup))
+	isNoDrift := func(s protocol.Setting) bool { return isBrokersDefault(s) || !settingrules.Applies(cleanup, s.ID) }
+	p.noteKeptSettings(t.section, slices.DeleteFunc(slices.Clone(have), isNoDrift), t.settings)
+	p.noteStartOfDeletion(t, state)
 	removal := manage.PreviewSettingsChange(ctx, p.client, state.info, differing)
 	for _, warning := range removal.Warnings() {
 		p.note(t.section, "%s", warning)
@@ -75,11 +78,23 @@ func (p *plan) planTopic(ctx context.Context, t *topic) error {
 			first = append(first, s)
 		}
 	}
-	p.addStep(p.alterTopic(t, state, first))
+	p.addStep(p.alterTopic(t, state, first, state.alteration))
 	if len(last) > 0 {
-		p.deferred = append(p.deferred, p.alterTopic(t, state, last))
+		p.deferred = append(p.deferred, p.alterTopic(t, state, last, state.deferredAlteration))
 	}
 	return p.noteUndeclared(ctx, t, state)
+}
+
+// noteStartOfDeletion names the limits that a compacted topic has stored without effect, when they begin to apply.
+func (p *plan) noteStartOfDeletion(t *topic, state *topicState) {
+	before, _ := state.info.Settings.Get(protocol.SettingCleanup)
+	gained := protocol.Cleanup(state.setting(protocol.SettingCleanup) &^ before)
+	if gained&protocol.CleanupDelete == 0 {
+		return
+	}
+	text := func(id protocol.SettingID) string { return settingText(id, state.setting(id)) }
+	p.note(t.section, "deletion begins, with retention = %s and retention_bytes = %s",
+		text(protocol.SettingRetention), text(protocol.SettingRetentionBytes))
 }
 
 func (p *plan) planNewTopic(ctx context.Context, t *topic, state *topicState) error {
@@ -133,7 +148,8 @@ func (p *plan) checkTopicChange(t *topic, state *topicState, differing protocol.
 }
 
 // waitsForDependents reports whether a topic's queues or schema can forbid a change until they have changed themselves.
-// The opposite changes can only allow them more. Neither setting limits another of the topic while it waits.
+// The opposite changes can only allow them more. The longer ttl or higher durability that stays meanwhile forbids no
+// other setting of the topic.
 func waitsForDependents(have protocol.TopicSettings, s protocol.Setting) bool {
 	switch s.ID {
 	case protocol.SettingTTL:
@@ -145,7 +161,8 @@ func waitsForDependents(have protocol.TopicSettings, s protocol.Setting) bool {
 }
 
 // alterTopic returns the step that changes some of a topic's settings.
-func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettings) step {
+func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettings,
+	describe func(protocol.TopicSettings) request) step {
 	have := state.info.Settings
 	cleanup := protocol.Cleanup(state.setting(protocol.SettingCleanup))
 	var changes []change
@@ -160,9 +177,9 @@ func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettin
 		list = meta.Merge(list, protocol.TopicSettings{{ID: protocol.SettingTopicRevision, Value: revision}})
 	}
 	return step{section: t.section, action: update, changes: changes,
-		needs: []request{state.alteration(list)},
+		needs: []request{describe(list)},
 		run: func(ctx context.Context) error {
-			ctx, err := binding.Observe(ctx, p.client, protocol.OpTopicAlter, t.name, "")
+			ctx, err := binding.ObserveArgs(ctx, p.client, protocol.OpTopicAlter, t.name, list.AppendTo(nil))
 			if err != nil {
 				return err
 			}
@@ -183,12 +200,23 @@ func (t *topicState) alteration(list protocol.TopicSettings) request {
 		return s.ID == protocol.SettingPartitions && !grows || s.ID == protocol.SettingKeyHash && !setsHash
 	})
 	whole = settingrules.KnownTopicSettings(whole)
-	r := requestOf(protocol.OpTopicAlter, 0, t.info.Name, &whole)
+	r := requestOf(protocol.OpTopicAlter, 0, t.info.Name, &list)
+	r.preflightArgs = string(whole.AppendTo(nil))
 	if grows {
 		added := uint32(partitions) - uint32(len(t.info.Partitions))
 		r.adds = rpc.Growth{Partitions: added, Queues: added * uint32(len(t.queues))}
 	}
 	return r
+}
+
+// deferredAlteration describes the topic's second request. The broker judges it before the first has been made, so it
+// has the settings of both, except those that move keys.
+func (t *topicState) deferredAlteration(list protocol.TopicSettings) request {
+	whole := slices.DeleteFunc(meta.Merge(t.after, list), func(s protocol.Setting) bool {
+		return s.ID == protocol.SettingPartitions || s.ID == protocol.SettingKeyHash
+	})
+	whole = settingrules.KnownTopicSettings(whole)
+	return requestOf(protocol.OpTopicAlter, 0, t.info.Name, &whole)
 }
 
 // completed returns a section with a revision as the change that also resets what it omits.

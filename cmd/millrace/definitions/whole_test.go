@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -105,6 +106,89 @@ func TestALoweredLimitOnPartitionsAllowsOtherChanges(t *testing.T) {
 		s.apply(cli.ExitOK, "[topic a]\npartitions = 4")
 		s.cluster.Nodes[0].Broker.Reconfigure(broker.Live{Partitions: 2})
 		s.apply(cli.ExitOK, "[topic a]\npartitions = 4\nretention = 30d")
+	})
+}
+
+func TestADeferredChangeIsJudgedAfterTheFirst(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standalone(t)
+		s.apply(cli.ExitOK, "[topic a]\nmax_backlog = 1000")
+		s.apply(cli.ExitOK, "[topic a]\nmax_backlog = 0\ndurability = none\npartitions = 2", "--yes")
+	})
+}
+
+func TestAKafkaACLThatAllowsMorePartitionsPassesThePlan(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		root := watched(t, 1, nil)
+		caller := root.addUser("caller", 0)
+		root.apply(cli.ExitOK, "[topic a]\n[user caller]\nallow = describe topic:a\nallow = kafka:alter topic:a")
+		caller.apply(cli.ExitOK, "[topic a]\npartitions = 2", "--yes")
+	})
+}
+
+func TestAPlanChecksQueuesThatTheCallerCannotSee(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		root := watched(t, 1, nil)
+		caller := root.addUser("caller", 0)
+		root.apply(cli.ExitOK, "[topic a]\n[queue a q]\nlatest = yes\nquiet = 1m\n[user caller]\nallow = all topic:*")
+		caller.refuses("[topic a]\nttl = 10s", "messages would expire first")
+		caller.apply(cli.ExitOK, "[topic a]\nttl = 1h", "--yes")
+	})
+}
+
+func TestARehearsalShowsTotalsOnlyToThoseWhoMayDescribeTheCluster(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		root := watched(t, 3, nil)
+		caller := root.addUser("caller", 0)
+		root.apply(cli.ExitOK, "[topic a]\n[user caller]\nallow = all topic:*\nallow = all group:*")
+		const huge = 1 << 30
+		for op, growth := range map[protocol.Opcode]rpc.Growth{
+			protocol.OpTopicCreate: {Topics: huge}, protocol.OpTopicAlter: {Partitions: huge},
+			protocol.OpSubscriptionCreate: {Queues: huge}, protocol.OpSchemaPut: {SchemaBytes: huge},
+		} {
+			m := &rpc.Rehearsal{Request: rpc.Preflight{Opcode: op}, Total: growth, InTopic: growth}
+			if op == protocol.OpSubscriptionCreate {
+				m.Request = *rpc.PreflightOf(op, 0, &protocol.SubscriptionSpec{Name: "q"})
+			}
+			refusalOf := func(s *site) *protocol.Error {
+				err := s.client.Ask(t.Context(), protocol.OpRehearse, "a", m, nil)
+				require.ErrorIs(t, err, protocol.Quota, op)
+				return protocol.AsError(err)
+			}
+			require.NotZero(t, refusalOf(root.site).Limit, op)
+			hidden := refusalOf(caller)
+			require.Zero(t, hidden.Actual+hidden.Limit, op)
+			require.Contains(t, hidden.Detail, hidden.Setting)
+		}
+	})
+}
+
+func TestACompactedTopicMatchesItsExport(t *testing.T) {
+	for limits, inCopy := range map[string]string{
+		"retention = 0": "retention = 0", "retention = 30d\nretention_bytes = 1GiB": "retention = 7d",
+		"retention = 1d\nrevision = 1": "retention = 7d",
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			source, duplicate := standalone(t), standalone(t)
+			source.apply(cli.ExitOK, "[topic a]\n"+limits)
+			compact := protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}}
+			_, err := source.client.AlterTopic(t.Context(), "a", compact)
+			require.NoError(t, err)
+			source.apply(cli.ExitOK, source.export(), "--strict")
+
+			duplicate.apply(cli.ExitOK, source.export())
+			got := duplicate.apply(cli.ExitRuntime, "[topic a]\ncleanup = compact,delete")
+			require.Contains(t, got.stderr, "deletion begins, with "+inCopy)
+		})
+	}
+}
+
+func TestTheCallerMayGainAllowRules(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		root := watched(t, 1, nil)
+		const file = "[user root]\nroles = admin\nallow = kafka:read topic:a\n"
+		root.apply(cli.ExitOK, file)
+		root.refuses(file+"deny = read topic:b", "who runs it")
 	})
 }
 
