@@ -1,6 +1,7 @@
 package integrationtest
 
 import (
+	"sync"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
@@ -25,6 +27,12 @@ func TestAJobThatIsReportedDeadCanBeRedrivenAtOnce(t *testing.T) {
 		"wait": func(s *site, q *client.Queue) {
 			reject(s, q)
 			status, err := q.Wait(s.Context(), client.JobAt(0, 0))
+			require.NoError(s, err)
+			require.Equal(s, protocol.StateDead, status.State)
+		},
+		"status": func(s *site, q *client.Queue) {
+			reject(s, q)
+			status, err := q.Status(s.Context(), client.JobAt(0, 0))
 			require.NoError(s, err)
 			require.Equal(s, protocol.StateDead, status.State)
 		},
@@ -56,5 +64,33 @@ func TestAJobWhoseLetterIsHeldUpIsReportedDead(t *testing.T) {
 		status, err := q.Wait(s.Context(), client.JobAt(0, 0))
 		require.NoError(s, err)
 		require.Equal(s, protocol.StateDead, status.State)
+	})
+}
+
+func TestADyingJobDelaysNoOtherWait(t *testing.T) {
+	withReader(t, clustertest.Options{Nodes: 1}, nil, func(s *site, _ *client.Client) {
+		s.publishPadded(2, 0)
+		q := s.queueOf(s.cl, "q")
+		next, stop := s.consume(q)
+		defer stop()
+		ended := make(chan protocol.MessageState, 2)
+		for offset := range uint64(2) {
+			go func() {
+				status, _ := q.Wait(s.Context(), client.JobAt(0, offset)) // a failure shows in the state
+				ended <- status.State
+			}()
+		}
+		testenv.Sleep(time.Second)
+		release := sync.OnceFunc(s.holdLetters())
+		defer release()
+		require.NoError(s, next().Dead(s.Context(), "bug"))
+		testenv.Sleep(500 * time.Millisecond)
+		require.NoError(s, next().AckWithResult(s.Context(), "done"))
+		require.Equal(s, protocol.StateAcked, <-ended)
+		require.Empty(s, ended)
+		release()
+		testenv.Sleep(time.Second)
+		require.Len(s, ended, 1, "the stored letter wakes the wait")
+		require.Equal(s, protocol.StateDead, <-ended)
 	})
 }

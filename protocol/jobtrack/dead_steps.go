@@ -12,7 +12,7 @@ import (
 func (t *Tracker) BeforeDeadSteps(ctx context.Context, job Job) (jobs []Status, err error) {
 	job.Follow = jobwire.Redrives | jobwire.Steps
 	for moved := true; moved; {
-		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
+		a := t.lookUpOne(ctx, job)
 		if a.Err != nil {
 			return jobs, a.Err
 		}

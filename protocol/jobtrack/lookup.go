@@ -215,12 +215,26 @@ func (t *Tracker) answer(ctx context.Context, job Job) Answer {
 		return Answer{Err: err}
 	}
 	for {
-		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
+		a := t.lookUpOne(ctx, job)
 		// Chained says that the status is that of a later step, which an earlier request may have led to.
 		a.Status.Chained = a.Status.Chained || job.chained && a.Err == nil
 		var moved bool
 		if job, moved = job.next(a); !moved {
 			return a
+		}
+	}
+}
+
+// lookUpOne looks up one job. It asks again while the job is dying, which the broker reports for only a few seconds,
+// so that a status right after a job's rejection says that it is dead.
+func (t *Tracker) lookUpOne(ctx context.Context, job Job) Answer {
+	for pause := shortestPause; ; pause = min(2*pause, longestPause) {
+		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
+		if !a.Status.Dying() {
+			return a
+		}
+		if err := concurrent.Sleep(ctx, pause); err != nil {
+			return Answer{Err: err}
 		}
 	}
 }

@@ -79,6 +79,15 @@ type Finding struct {
 	Details
 }
 
+// ProgressDying is the progress of a job that is reported as retrying because its dead letter is not stored yet. It is
+// reported as dead once the letter is stored, and after ExpiryMillis at the latest.
+const ProgressDying = "waits for its dead letter"
+
+// Dying reports whether the job has died, and is not reported as dead yet.
+func (f Finding) Dying() bool {
+	return f.State == protocol.StateRetrying && f.Progress == ProgressDying
+}
+
 // Findings has one item for each job, in the order of the request, with the fields of JobStatus. If the request asked
 // for details, those of JobPartsPage follow for each job.
 //

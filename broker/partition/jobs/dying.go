@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -13,27 +12,66 @@ import (
 // letterWait bounds the wait for a dead letter, because its topic can refuse it for any time.
 const letterWait = 3 * time.Second
 
-// recentDeaths returns the offsets of the jobs that have died within letterWait. An older letter that is still missing
-// is held up, and waiting for it would delay every lookup.
-func (x *Finder) recentDeaths(found []jobwire.Finding) (offsets []uint64) {
-	now := x.log.Node.Now()
-	for i := range found {
-		if f := &found[i]; f.State == protocol.StateDead && env.Age(int64(f.At), now) < letterWait {
-			offsets = append(offsets, f.Offset)
-		}
+// letterWaitLeft returns how much longer the report of a job's death may wait for its letter; 0 if it is not dead. A
+// death far in the future, as after a step of the clock, does not wait either.
+func letterWaitLeft(f *jobwire.Finding, now int64) time.Duration {
+	age := time.Duration(now - int64(f.At))
+	if f.State != protocol.StateDead || age.Abs() >= letterWait {
+		return 0
 	}
-	return offsets
+	return letterWait - age
 }
 
-// AwaitLetters waits up to letterWait until none of some jobs is dying. A client that is then told of their deaths
-// finds their letters, and can redrive them at once.
+// deferDeath reports a job that has recently died as retrying until its letter is stored. A client that is told of a
+// death can then redrive the job at once. It does not block, because the waits of many jobs share one lookup.
+func (j *jobSearch) deferDeath() error {
+	left := letterWaitLeft(&j.Finding, j.log.Node.Now())
+	if left == 0 {
+		return nil
+	}
+	q, err := j.queue.Lock()
+	if err != nil {
+		return err
+	}
+	defer q.Unlock()
+	if q.isDying(j.Offset) {
+		j.State, j.At, j.Progress = protocol.StateRetrying, 0, jobwire.ProgressDying
+		j.ExpiryMillis = uint32(left.Milliseconds() + 1)
+	}
+	return nil
+}
+
+// isDying reports whether a job has died, and its letter is not stored yet. The queue forgets the job after that.
+func (q Queue) isDying(offset uint64) bool { return q.Machine.State(offset) == protocol.StateDead }
+
+// awaitPartLetters waits for the letters of the parts that have recently died. Their deaths cannot be deferred, because
+// a callback expects every part to have ended.
+func (x *Finder) awaitPartLetters(ctx context.Context, queue string, parts []jobwire.Finding) error {
+	var offsets []uint64
+	var longest time.Duration
+	now := x.log.Node.Now()
+	for i := range parts {
+		if left := letterWaitLeft(&parts[i], now); left > 0 {
+			offsets = append(offsets, parts[i].Offset)
+			longest = max(longest, left)
+		}
+	}
+	return x.awaitLetters(ctx, queue, offsets, longest)
+}
+
+// AwaitLetters waits up to letterWait until none of some jobs, which have just died, is dying. A client that is then
+// told of their deaths finds their letters, and can redrive them at once.
 //
 // Errors: protocol.UnknownSubscription; those of the partition and of ctx.
 func (x *Finder) AwaitLetters(ctx context.Context, queue string, offsets []uint64) error {
+	return x.awaitLetters(ctx, queue, offsets, letterWait)
+}
+
+func (x *Finder) awaitLetters(ctx context.Context, queue string, offsets []uint64, limit time.Duration) error {
 	if len(offsets) == 0 {
 		return nil
 	}
-	over := time.After(letterWait)
+	over := time.After(limit)
 	for {
 		changed, err := x.watchDying(queue, offsets)
 		if changed == nil {
@@ -57,8 +95,7 @@ func (x *Finder) watchDying(queue string, offsets []uint64) (changed <-chan stru
 		return nil, err
 	}
 	defer q.Unlock()
-	isDying := func(offset uint64) bool { return q.Machine.State(offset) == protocol.StateDead }
-	if !slices.ContainsFunc(offsets, isDying) {
+	if !slices.ContainsFunc(offsets, q.isDying) {
 		return nil, nil
 	}
 	return q.Watch().await(q.Now), nil

@@ -63,7 +63,7 @@ func (x *Finder) ListParts(ctx context.Context, m *jobwire.Parts) (page jobwire.
 		}
 		relied = max(relied, part.relied, part.decided)
 	}
-	if err := x.AwaitLetters(ctx, m.Name, x.recentDeaths(page.Parts)); err != nil {
+	if err := x.awaitPartLetters(ctx, m.Name, page.Parts); err != nil {
 		return page, err
 	}
 	return page, x.awaitDecision(ctx, relied)

@@ -38,7 +38,7 @@ func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status,
 
 // LookUp serves JOB_LOOKUP: it returns the status of each requested job, or of the job that has continued its work if
 // the client asks for that. An unfinished job is described from memory. How a job ended is read from the log, and is
-// reported only once it is committed; a death also waits for its letter. A job that cannot be found gets an error in
+// reported only once it is committed; for a death, see also deferDeath. A job that cannot be found gets an error in
 // its own entry, so that the others are still answered.
 //
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
@@ -66,6 +66,9 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		if err == nil {
 			err = moves.follow(ctx, &j)
 		}
+		if err == nil {
+			err = j.deferDeath()
+		}
 		if err == nil && m.Search.Has(jobwire.WithLabels) && len(m.Jobs) == 1 && j.Offset != protocol.NoStop {
 			j.readLabels()
 		}
@@ -86,9 +89,6 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		default:
 			return nil, failed
 		}
-	}
-	if err := x.AwaitLetters(ctx, m.Name, x.recentDeaths(found)); err != nil {
-		return nil, err
 	}
 	return found, x.awaitDecision(ctx, decided)
 }
