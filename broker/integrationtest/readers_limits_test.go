@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -198,6 +200,67 @@ func TestADeadCallbackKeepsItsPartsWhileItsLetterWaits(t *testing.T) {
 		part, err := q.Status(s.Context(), client.JobAt(0, 1))
 		require.NoError(s, err)
 		require.Equal(s, protocol.StateSettled, part.State, "a dropped letter keeps nothing")
+	})
+}
+
+func TestADeadCallbackMakesNoRewriteReadOtherMessages(t *testing.T) {
+	const others, size = 40, 100_000
+	var read atomic.Int64
+	count := func(_ *clustertest.Node, op vfs.Op) error {
+		if op.Kind == vfs.OpRead {
+			read.Add(op.Size)
+		}
+		return nil
+	}
+	withReader(t, clustertest.Options{Nodes: 1, Fault: count}, nil, func(s *site, _ *client.Client) {
+		s.publishPadded(others, size)
+		s.publishPadded(1, 0)
+		next, stop := s.consume(s.queueOf(s.cl, "q"))
+		for range others {
+			require.NoError(s, next().Ack(s.Context()))
+		}
+		require.NoError(s, next().Batch(s.Context(), []client.Message{step("part")}, step("callback")))
+		require.NoError(s, next().Ack(s.Context()))
+		require.NoError(s, next().Dead(s.Context(), "the database was down"))
+		stop()
+		s.publishPadded(others, size)
+		testenv.Sleep(time.Second)
+		read.Store(0)
+		_, err := s.servedPartition().Retention().Needs(s.Context(), retention.Pruning)
+		require.NoError(s, err)
+		require.Less(s, read.Load(), int64(others*size))
+	})
+}
+
+func TestADeadCallbackKeepsAPartThatWasRedrivenAfterItsDeath(t *testing.T) {
+	withLimitedTopic(t, 1, readersLimit, func(s *site, _ *client.Client) {
+		s.publishPadded(1, 0)
+		next, stop := s.consume(s.queueOf(s.cl, "q"))
+		defer stop()
+		redriveOne := func() {
+			testenv.Sleep(time.Second)
+			_, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{Limit: 1})
+			require.NoError(s, err)
+		}
+		want := strings.Repeat("r", 20_000)
+		require.NoError(s, next().Batch(s.Context(), []client.Message{step("part")}, step("callback")))
+		require.NoError(s, next().Dead(s.Context(), "the part has failed"))
+		require.NoError(s, next().Dead(s.Context(), "so has the callback"))
+		redriveOne()
+		require.NoError(s, next().AckWithResult(s.Context(), want))
+		s.publishPadded(20, 0)
+		for range 20 {
+			require.NoError(s, next().AckWithResult(s.Context(), strings.Repeat("x", 30_000)))
+		}
+		testenv.Sleep(30 * time.Second)
+		s.requireSmallLogs(readersLimit)
+		redriveOne()
+		var results []string
+		for part, err := range next().Parts(s.Context()) {
+			require.NoError(s, err)
+			results = append(results, part.Result)
+		}
+		require.Equal(s, []string{want}, results)
 	})
 }
 

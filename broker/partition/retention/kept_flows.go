@@ -51,7 +51,8 @@ func (k *keptJobs) add(ctx context.Context, r *Service, end storage.End) (procee
 	}
 	flows, err := k.flows(r.partLog)
 	if err == nil {
-		err = k.addSteps(ctx, log, end, flows)
+		offsets := logread.Range{From: log.Start(), To: end.Offset}
+		err = k.addSteps(ctx, log, offsets, logindex.Range{First: 1, Last: end.Index}, flows)
 	}
 	return k.few(), err
 }
@@ -132,10 +133,11 @@ func (k *keptJobs) addListedParts(log *storage.Log) error {
 	return nil
 }
 
-// addSteps scans the log up to end, and keeps every job and delayed step that belongs to one of flows. They are needed
-// even if they lead nowhere: a callback reads the results of its parts, and the search for a successor reads the
-// messages that were stored with it. It stops once too many are kept.
-func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, end storage.End, flows map[flow.ID]bool) error {
+// addSteps keeps every job within offsets, and every delayed step within indexes, that belongs to one of flows. They
+// are needed even if they lead nowhere: a callback reads the results of its parts, and the search for a successor reads
+// the messages that were stored with it. It stops once too many are kept.
+func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, offsets logread.Range, indexes logindex.Range,
+	flows map[flow.ID]bool) error {
 	defer k.sort()
 	belongs := func(step *protocol.Record) bool {
 		origin, has := flow.OriginOf(step.Headers)
@@ -143,7 +145,7 @@ func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, end storage.E
 	}
 	// known is a copy of the sorted lists. It is used for lookups while new entries are appended to k.
 	known := *k
-	err := logread.ScanRecordsWhile(log, logread.Range{From: log.Start(), To: end.Offset}, func(r *protocol.Record) bool {
+	err := logread.ScanRecordsWhile(log, offsets, func(r *protocol.Record) bool {
 		if belongs(r) && !known.jobs.overlaps(r.Offset, r.Offset+1) {
 			k.jobs = append(k.jobs, r.Offset)
 		}
@@ -152,8 +154,7 @@ func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, end storage.E
 	if err := cmp.Or(err, ctx.Err()); err != nil {
 		return err
 	}
-	all := logindex.Range{First: 1, Last: end.Index}
-	_, err = logread.ScanRanges(ctx, log, []logindex.Range{all}, all, func(f protocol.Frame) (bool, error) {
+	_, err = logread.ScanRanges(ctx, log, []logindex.Range{indexes}, indexes, func(f protocol.Frame) (bool, error) {
 		if step, isStep := logread.ScheduledStep(f); isStep && belongs(&step) && !known.tickets.overlaps(f.Index(), f.Index()+1) {
 			k.tickets = append(k.tickets, f.Index())
 		}

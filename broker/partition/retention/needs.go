@@ -2,13 +2,17 @@ package retention
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
+	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // This file and needs_limits.go say what a partition must keep. Retention and every rewrite ask here.
@@ -77,7 +81,7 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	if err != nil {
 		return nil, err
 	}
-	var deadCallbacks []uint64
+	var deadCallbacks []batches.DeadCallback
 	if n.Batches, deadCallbacks, err = r.unfinishedBatches(); err != nil {
 		return nil, err
 	}
@@ -190,7 +194,7 @@ func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold
 // generation, the log index at which each queue's oldest open batch begins. A rewrite keeps the queue's records from
 // there on. A batch is closed when its callback dies, so the dead callbacks of queues with retain are listed under the
 // same lock.
-func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, deadCallbacks []uint64, err error) {
+func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, dead []batches.DeadCallback, err error) {
 	st, err := r.host.Open()
 	if err != nil {
 		return nil, nil, err
@@ -204,10 +208,10 @@ func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, deadCallbacks [
 			}
 		}
 		if q.Retains() {
-			deadCallbacks = append(deadCallbacks, q.Flows.Batches.DeadCallbacks()...)
+			dead = append(dead, q.Flows.Batches.DeadCallbacks()...)
 		}
 	}
-	return oldest, deadCallbacks, nil
+	return oldest, dead, nil
 }
 
 // addOpenFlows makes a rewrite keep the records that lead from an old job to an unfinished step of its flow. If it
@@ -223,23 +227,54 @@ func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
 }
 
 // addParts makes a rewrite keep what dead callbacks would read after a redrive. A part can continue in further steps,
-// so that is all steps of their flows. It follows addOpenFlows, which finds out whose letters still wait.
-func (r *Service) addParts(ctx context.Context, n *Needs, deadCallbacks []uint64) error {
-	isOver := func(callback uint64) bool { return !n.allFlows && !n.kept.jobs.overlaps(callback, callback+1) }
-	n.parts = keptJobs{jobs: slices.DeleteFunc(deadCallbacks, isOver), most: maxThinKept}
+// so that is all steps of their flows while their batches ran. It follows addOpenFlows, which finds out whose letters
+// still wait.
+func (r *Service) addParts(ctx context.Context, n *Needs, dead []batches.DeadCallback) error {
+	log := r.partLog.Storage
+	n.parts = keptJobs{most: maxThinKept}
+	steps := logread.Range{From: math.MaxUint64}
+	for _, callback := range dead {
+		if isOver := !n.allFlows && !n.kept.jobs.overlaps(callback.Offset, callback.Offset+1); isOver {
+			continue
+		}
+		n.parts.jobs = append(n.parts.jobs, callback.Offset)
+		steps.From = min(steps.From, callback.Parent)
+		steps.To = max(steps.To, callback.Offset)
+		if callback.PartRedriven {
+			steps.To = math.MaxUint64
+		}
+	}
 	if len(n.parts.jobs) == 0 {
 		return nil
 	}
+	steps.From = max(steps.From, log.Start())
+	steps.To = min(steps.To, log.Visible().Offset)
 	n.parts.sort()
 	flows, err := n.parts.flows(r.partLog)
 	if err != nil {
 		return err
 	}
-	log := r.partLog.Storage
 	if err := n.parts.addListedParts(log); err != nil {
 		return err
 	}
-	return n.parts.addSteps(ctx, log, log.Visible(), flows)
+	return n.parts.addSteps(ctx, log, steps, indexesAround(log, steps), flows)
+}
+
+// indexesAround returns indexes that include all frames between the messages at offsets.From and offsets.To. Where a
+// message cannot be found, they reach to that end of the log.
+func indexesAround(log *storage.Log, offsets logread.Range) logindex.Range {
+	indexes := logindex.Range{First: 1, Last: log.Visible().Index}
+	frames := log.FrameReader()
+	defer frames.Close()
+	if f, err := frames.Offset(offsets.From); err == nil {
+		indexes.First = f.Index()
+	} else if gap, compacted := errors.AsType[*storage.GapError](err); compacted {
+		indexes.First = gap.Index
+	}
+	if f, err := frames.Offset(offsets.To); err == nil {
+		indexes.Last = f.Index()
+	}
+	return indexes
 }
 
 // Message reports whether a thinning must keep a message in [base, end).

@@ -270,17 +270,29 @@ func (t *Table) CallbackOf(fingerprint uint64) uint64 {
 	return t.dead.byFingerprint[fingerprint].Value.(*equalSteps).steps[0].CallbackOf
 }
 
-// DeadCallbacks returns the offsets of the callbacks that have died and have not been redriven, in no order.
-func (t *Table) DeadCallbacks() (offsets []uint64) {
+// DeadCallback is a callback that has died and has not been redriven.
+type DeadCallback struct {
+	Offset uint64
+	Parent uint64 // the job that returned its batch
+
+	// PartRedriven says that a part may have continued after Offset. Otherwise all its steps lie after Parent and
+	// before Offset.
+	PartRedriven bool
+}
+
+// DeadCallbacks returns the dead callbacks, in no order.
+func (t *Table) DeadCallbacks() (callbacks []DeadCallback) {
 	if t == nil {
 		return nil
 	}
 	for offset, s := range t.dead.byOffset {
 		if s.CallbackOf != flow.NoBatch && s.unredriven() > 0 {
-			offsets = append(offsets, offset)
+			own := t.dead.lineages[s.CallbackOf]
+			redriven := own != nil && own.steps > own.unredriven
+			callbacks = append(callbacks, DeadCallback{Offset: offset, Parent: s.CallbackOf, PartRedriven: redriven})
 		}
 	}
-	return offsets
+	return callbacks
 }
 
 // Fate is what has become of a dead step or a withheld callback.
