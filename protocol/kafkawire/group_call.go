@@ -48,6 +48,7 @@ type GroupCall struct {
 	Stable bool   `json:"stable,omitempty"` // of Offsets: one that an open transaction holds gets protocol.UnstableOffset
 	Brief  bool   `json:"brief,omitempty"`  // of Describe: without the members
 	After  []byte `json:"after,omitempty"`  // of List
+	More   bool   `json:"more,omitempty"`   // of Remove: another follows, and only the last waits until all are durable
 
 	Caller
 	Joining *Joining         `json:"joining,omitempty"`

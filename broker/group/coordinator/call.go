@@ -94,7 +94,7 @@ func (s *Groups) execute(ctx context.Context, name string, q *kafkawire.GroupCal
 			return r, err
 		}
 		r, err = decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.remove(now, q.Caller) })
-		if err == nil && r.Outcome == kafkawire.OK {
+		if err == nil && !q.More { // whatever the outcome, because earlier removals rely on this wait
 			s.AwaitRecords(ctx, name)
 		}
 		return r, err

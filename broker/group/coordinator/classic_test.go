@@ -90,17 +90,26 @@ func TestARemovalIsAnsweredWhenItsRosterIsStored(t *testing.T) {
 		require.NoError(t, err)
 		w := &world{b, New(b, nil)}
 		defer func() { require.NoError(t, w.close()) }()
-		ask := func(verb kafkawire.Verb) {
+		ask := func(verb kafkawire.Verb, more bool) {
 			own := []kafkawire.Protocol{{Name: "own"}}
 			joining := kafkawire.Joining{Session: time.Minute, Rebalance: time.Minute, Protocols: own}
-			q := kafkawire.GroupCall{Verb: verb, Caller: kafkawire.Caller{Member: 1}, Joining: &joining}
+			q := kafkawire.GroupCall{Verb: verb, Caller: kafkawire.Caller{Member: 1}, Joining: &joining, More: more}
 			_, err := w.execute(t.Context(), "g", &q, nil)
 			require.NoError(t, err)
 		}
-		ask(kafkawire.Join)
-		time.Sleep(time.Second)
-		require.Len(t, w.rosters.Roster("g").Members, 1)
-		ask(kafkawire.Remove)
+		join := func() {
+			ask(kafkawire.Join, false)
+			time.Sleep(time.Second)
+			require.Len(t, w.rosters.Roster("g").Members, 1)
+		}
+		join()
+		ask(kafkawire.Remove, false)
+		require.Empty(t, w.rosters.Roster("g").Members)
+
+		join()
+		ask(kafkawire.Remove, true)
+		require.Len(t, w.rosters.Roster("g").Members, 1, "only the last of several removals waits")
+		ask(kafkawire.Remove, false) // it waits although its member is unknown
 		require.Empty(t, w.rosters.Roster("g").Members)
 	})
 }

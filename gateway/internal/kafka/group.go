@@ -222,8 +222,9 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 }
 
 // leave removes a member from a group, at its own request or an operator's. A member that this gateway holds leaves
-// through its own session. A classic member, or one that is unknown here, is removed by the coordinator.
-func (c *conn) leave(ctx context.Context, group, name string, instance *string) error {
+// through its own session. A classic member, or one that is unknown here, is removed by the coordinator. So is
+// any member if more follow, because only that call can leave the wait for the disk to the last one.
+func (c *conn) leave(ctx context.Context, group, name string, instance *string, more bool) error {
 	// A client of the consumer protocol chooses its own ID. Convert that to the broker's number of the member.
 	if isConsumerID(name) {
 		name = consumerID(name).String()
@@ -232,8 +233,8 @@ func (c *conn) leave(ctx context.Context, group, name string, instance *string) 
 	if err != nil {
 		return err
 	}
-	if isClassicID(name) || c.server.members.find(memberKey{c.user, group, memberID(caller.Member)}) == nil {
-		_, err = c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Remove, Caller: caller})
+	if more || isClassicID(name) || c.server.members.find(memberKey{c.user, group, memberID(caller.Member)}) == nil {
+		_, err = c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Remove, Caller: caller, More: more})
 		return err
 	}
 	m, err := c.memberOf(ctx, group, name, instance, noGeneration)
@@ -250,10 +251,11 @@ func (c *conn) leave(ctx context.Context, group, name string, instance *string) 
 // reported for the whole request, so that the client repeats it.
 func (c *conn) leaveGroup(ctx context.Context, q *kmsg.LeaveGroupRequest, r *kmsg.LeaveGroupResponse) error {
 	if q.Version < 3 {
-		r.ErrorCode = groupCode(c.leave(ctx, q.Group, q.MemberID, nil))
+		r.ErrorCode = groupCode(c.leave(ctx, q.Group, q.MemberID, nil, false))
 	}
-	for _, k := range q.Members {
-		code := groupCode(c.leave(ctx, q.Group, k.MemberID, k.InstanceID))
+	for i, k := range q.Members {
+		more := i < len(q.Members)-1
+		code := groupCode(c.leave(ctx, q.Group, k.MemberID, k.InstanceID, more))
 		if code == kerr.NotCoordinator.Code {
 			r.ErrorCode = code
 		}

@@ -83,7 +83,7 @@ func (c *conn) serveHeartbeat(ctx context.Context, q *kmsg.ConsumerGroupHeartbea
 	var m *kafkaMember
 	switch q.MemberEpoch {
 	case epochLeave:
-		return c.leave(ctx, q.Group, q.MemberID, q.InstanceID)
+		return c.leave(ctx, q.Group, q.MemberID, q.InstanceID, false)
 	case epochRelease:
 		return c.releaseInstance(ctx, q)
 	case epochJoin:
