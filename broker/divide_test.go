@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -113,27 +114,55 @@ func TestALimitThatIsLoweredDuringARoundKeepsWhatFits(t *testing.T) {
 	}
 }
 
-func TestAFullDiskDividesALargeSegmentOnceForItsAge(t *testing.T) {
-	disk, now := vfs.NewMem(), new(clock)
-	o := at(disk, now)
-	o.Upkeep = -1
+// withLoweredAge returns a broker with one large segment, whose first two messages are beyond a lowered age limit.
+func withLoweredAge(t *testing.T, o Options, now *clock) *Broker {
 	b := open(t, o)
 	for range 70 {
 		publish(t, obtain(t, b, "t"), strings.Repeat("x", 1<<20-1000))
 		now.ns.Add(hour)
 	}
-	lower := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64((68*time.Hour + time.Minute).Milliseconds())}}
-	_, err := b.Alter("t", lower)
+	age := 68*time.Hour + time.Minute
+	_, err := b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(age.Milliseconds())}})
 	require.NoError(t, err)
-	require.NoError(t, b.Close())
+	return b
+}
+
+func TestAFullDiskDividesALargeSegmentOnceForItsAge(t *testing.T) {
+	disk, now := vfs.NewMem(), new(clock)
+	o := at(disk, now)
+	o.Upkeep = -1
+	o.ReserveBytes = 1 << 30
+	require.NoError(t, withLoweredAge(t, o, now).Close())
 	disk.SetSpace(200<<20, 1<<40) // below the reserve, with room for a rewrite
-	b = open(t, o)
+	b := open(t, o)
 	p := obtain(t, b, "t")
 	b.Tend(t.Context())
+	require.True(t, p.Retention().DivisionWanted())
 	for range 3 {
 		b.Runtime().Compactor.Compact(t.Context())
 		now.ns.Add(hour) // one more message ages during each rewrite
 		require.NoError(t, p.Maintain(t.Context()))
 	}
+	require.EqualValues(t, 2, p.PartLog().Start())
+}
+
+func TestTheDivisionOfATrimDoesNotCountAsThatOfALimit(t *testing.T) {
+	now := new(clock)
+	o := at(vfs.NewMem(), now)
+	o.Upkeep = -1
+	b := withLoweredAge(t, o, now)
+	p := obtain(t, b, "t")
+	require.NoError(t, p.Maintain(t.Context()))
+	require.True(t, p.Retention().DivisionWanted())
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err := p.Retention().RunDivision(cancelled)
+	require.Error(t, err)
+
+	_, err = p.Retention().Trim(protocol.At(1), binding.Unlimited, retention.Erase)
+	require.NoError(t, err)
+	require.True(t, p.Retention().DivisionWanted())
+	b.Runtime().Compactor.Compact(t.Context())
+	maintainAndCompact(t, b, p)
 	require.EqualValues(t, 2, p.PartLog().Start())
 }

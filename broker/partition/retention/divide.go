@@ -70,19 +70,31 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	if err != nil {
 		return false, err
 	}
-	done := true
-	if offset := max(bySize, byAge); offset != 0 {
-		done, err = r.divideAt(ctx, offset, false) // false = a large segment is left to the compactor
-	}
 	appliesAge := usualAge == b.age && !r.partLog.Storage.ClockAhead()
+	division := &limitDivision{offset: max(bySize, byAge), lowered: lowered, appliesAge: appliesAge}
+	done := true
+	if division.offset != 0 {
+		r.forLimits.Store(division)                         // before the compactor can finish it
+		done, err = r.divideAt(ctx, division.offset, false) // false = a large segment is left to the compactor
+	}
 	if done {
-		r.lowered.CompareAndSwap(lowered, nil)
-		r.ageApplied.CompareAndSwap(false, appliesAge)
-	} else {
-		r.dividesForAge.Store(appliesAge)
-		r.dividesFor.Store(lowered) // which lowering the pending division is for
+		r.noteApplied(division)
 	}
 	return !done, err
+}
+
+// limitDivision is a division that applies the retention limits inside a segment.
+type limitDivision struct {
+	offset     uint64
+	lowered    *bounds // the value of Service.lowered that it is for
+	appliesAge bool
+}
+
+// noteApplied records that d is done. Otherwise each round would divide again for the few messages that have aged
+// meanwhile.
+func (r *Service) noteApplied(d *limitDivision) {
+	r.lowered.CompareAndSwap(d.lowered, nil)
+	r.ageApplied.CompareAndSwap(false, d.appliesAge)
 }
 
 // SettingsChanged notes whether the topic's limits were lowered, so that divideOverdue applies them inside a segment.
@@ -249,8 +261,9 @@ func (r *Service) RunDivision(ctx context.Context) (report storage.CompactReport
 	r.division.CompareAndSwap(offset, 0) // before the maintenance that this requests
 	if changed {
 		report.Divided = 1
-		r.lowered.CompareAndSwap(r.dividesFor.Swap(nil), nil) // or each round would divide again for the few messages that have aged meanwhile
-		r.ageApplied.CompareAndSwap(false, r.dividesForAge.Swap(false))
+		if d := r.forLimits.Load(); d != nil && d.offset == offset { // a trim's division applies no limit
+			r.noteApplied(d)
+		}
 		r.divided.Store(true)
 		r.host.MaintainSoon()
 	}

@@ -125,10 +125,8 @@ type Service struct {
 	limits  atomic.Pointer[bounds] // of the topic, when they were last compared
 	lowered atomic.Pointer[bounds] // the same if they were lowered, until a segment is divided for that
 
-	dividesFor atomic.Pointer[bounds] // the value of lowered when the compactor was asked for a division
-
-	ageApplied    atomic.Bool // the age limit was applied inside a segment, so no earlier lowering is left
-	dividesForAge atomic.Bool // the division that waits for the compactor does that
+	forLimits  atomic.Pointer[limitDivision] // the last one that was begun, which the compactor may finish
+	ageApplied atomic.Bool                   // the age limit was applied inside a segment, so no lowering is left
 
 	turn env.LongLock // held during a round; guards the fields below
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never.
