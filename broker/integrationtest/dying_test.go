@@ -94,3 +94,20 @@ func TestADyingJobDelaysNoOtherWait(t *testing.T) {
 		require.Equal(s, protocol.StateDead, <-ended)
 	})
 }
+
+// A client of 0.9.0 asks only once.
+func TestOneRequestForAStatusFindsAJobDead(t *testing.T) {
+	withReader(t, clustertest.Options{Nodes: 1}, nil, func(s *site, _ *client.Client) {
+		s.publishPadded(1, 0)
+		release := s.holdLetters()
+		s.settleEach(s.queueOf(s.cl, "q"), 1, func(d *client.Delivery) error {
+			time.AfterFunc(100*time.Millisecond, release)
+			return d.Dead(s.Context(), "bug")
+		})
+		topic, err := s.Leader("t", 0).Broker.Topic("t")
+		require.NoError(s, err)
+		status, err := topic.Partitions()[0].Jobs().Status(s.Context(), &jobwire.Lookup{Name: "q"})
+		require.NoError(s, err)
+		require.Equal(s, protocol.StateDead, status.State)
+	})
+}

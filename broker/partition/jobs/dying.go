@@ -12,6 +12,10 @@ import (
 // letterWait bounds the wait for a dead letter, because its topic can refuse it for any time.
 const letterWait = 3 * time.Second
 
+// usualLetterWait is the part of letterWait for which a lookup blocks. It usually suffices, so that one request for a status
+// finds the job dead, and it is short, because the waits of many jobs share one lookup.
+const usualLetterWait = 250 * time.Millisecond
+
 // letterWaitLeft returns how much longer the report of a job's death may wait for its letter; 0 if it is not dead. A
 // death far in the future, as after a step of the clock, does not wait either.
 func letterWaitLeft(f *jobwire.Finding, now int64) time.Duration {
@@ -23,8 +27,13 @@ func letterWaitLeft(f *jobwire.Finding, now int64) time.Duration {
 }
 
 // deferDeath reports a job that has recently died as retrying until its letter is stored. A client that is told of a
-// death can then redrive the job at once. It does not block, because the waits of many jobs share one lookup.
-func (j *jobSearch) deferDeath() error {
+// death can then redrive the job at once.
+func (j *jobSearch) deferDeath(ctx context.Context, queue string) error {
+	if usual := letterWaitLeft(&j.Finding, j.log.Node.Now()) - (letterWait - usualLetterWait); usual > 0 {
+		if err := j.finder.awaitLetters(ctx, queue, []uint64{j.Offset}, min(usual, usualLetterWait)); err != nil {
+			return err
+		}
+	}
 	left := letterWaitLeft(&j.Finding, j.log.Node.Now())
 	if left == 0 {
 		return nil

@@ -67,7 +67,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 			err = moves.follow(ctx, &j)
 		}
 		if err == nil {
-			err = j.deferDeath()
+			err = j.deferDeath(ctx, m.Name)
 		}
 		if err == nil && m.Search.Has(jobwire.WithLabels) && len(m.Jobs) == 1 && j.Offset != protocol.NoStop {
 			j.readLabels()
