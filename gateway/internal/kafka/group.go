@@ -233,7 +233,12 @@ func (c *conn) leave(ctx context.Context, group, name string, instance *string, 
 	if err != nil {
 		return err
 	}
-	if more || isClassicID(name) || c.server.members.find(memberKey{c.user, group, memberID(caller.Member)}) == nil {
+	held := c.server.members.find(memberKey{c.user, group, memberID(caller.Member)})
+	onlyHere := false // the coordinator does not know it
+	if held != nil {
+		held.locked(func() { onlyHere = held.lacksTopics() })
+	}
+	if held == nil || isClassicID(name) || more && !onlyHere {
 		_, err = c.callGroup(ctx, group, kafkawire.GroupCall{Verb: kafkawire.Remove, Caller: caller, More: more})
 		return err
 	}

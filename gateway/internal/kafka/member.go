@@ -56,7 +56,7 @@ func (t *members) withoutTopics() map[string][]idleMember {
 	found := map[string][]idleMember{}
 	for _, m := range all {
 		m.locked(func() {
-			if len(m.topics) == 0 && !m.isConsumer() {
+			if m.lacksTopics() {
 				member := protocol.GroupMember{Member: uint64(m.key.id), Client: m.client, Instance: m.instance}
 				found[m.key.group] = append(found[m.key.group], idleMember{describeMember(member, kafkawire.Member{Host: m.host}, nil), m.protocol})
 			}
@@ -64,6 +64,9 @@ func (t *members) withoutTopics() map[string][]idleMember {
 	}
 	return found
 }
+
+// lacksTopics reports whether m is one of those that withoutTopics returns. The caller has locked it.
+func (m *kafkaMember) lacksTopics() bool { return len(m.topics) == 0 && !m.isConsumer() }
 
 // addMember registers m with this gateway and starts its goroutine. If a member with the same key is already
 // registered, it returns that member instead, and the caller must go on with the result. Members outlive their

@@ -330,6 +330,11 @@ func TestGroupIsInUseByAMemberWithoutTopics(t *testing.T) {
 		require.Zero(t, s.ask(q).(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode)
 		deleted := s.ask(&kmsg.DeleteGroupsRequest{Groups: []string{"idle"}}).(*kmsg.DeleteGroupsResponse)
 		require.Equal(t, kerr.NonEmptyGroup.Code, deleted.Groups[0].ErrorCode)
+
+		other := s.ask(joinRequest("idle", nil)).(*kmsg.JoinGroupResponse)
+		both := []kmsg.LeaveGroupRequestMember{{MemberID: m.MemberID}, {MemberID: other.MemberID}}
+		left := s.ask(&kmsg.LeaveGroupRequest{Version: 3, Group: "idle", Members: both}).(*kmsg.LeaveGroupResponse)
+		require.Equal(t, []int16{0, 0}, []int16{left.Members[0].ErrorCode, left.Members[1].ErrorCode})
 	})
 }
 
