@@ -25,12 +25,14 @@ const (
 
 // failedCall is a call that other nodes did not answer.
 type failedCall struct {
-	at  time.Time
+	at  int64 // by Broker.Steady
 	err error
 }
 
 // isRecent reports whether there is a failure, and it is too early to try again.
-func (f *failedCall) isRecent() bool { return f != nil && time.Since(f.at) < idSearchPause }
+func (f *failedCall) isRecent(now int64) bool {
+	return f != nil && time.Duration(now-f.at) < idSearchPause
+}
 
 // idSearch asks a node about the partitions that it leads. The ids.Query follows it.
 type idSearch struct {
@@ -47,12 +49,12 @@ type idSearchReply struct {
 // CatchUp implements partition.Topic. Just after a failure it fails at once, so that the partitions of a connection do not
 // wait one after another while the metadata has no quorum.
 func (t topicHooks) CatchUp(ctx context.Context) (tried bool, err error) {
-	if failed := t.broker.failedCatchUp.Load(); failed.isRecent() {
+	if failed := t.broker.failedCatchUp.Load(); failed.isRecent(t.broker.Steady()) {
 		return false, failed.err
 	}
 	err = t.broker.catalog.sync(ctx)
 	if err != nil {
-		t.broker.failedCatchUp.Store(&failedCall{time.Now(), err})
+		t.broker.failedCatchUp.Store(&failedCall{t.broker.Steady(), err})
 	}
 	return true, err
 }
@@ -61,7 +63,7 @@ func (t topicHooks) CatchUp(ctx context.Context) (tried bool, err error) {
 func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 	timeout := idSearchTimeout
 	failed := t.failedSearch.Load()
-	if failed.isRecent() {
+	if failed.isRecent(t.broker.Steady()) {
 		return ids.Answer{}, failed.err
 	}
 	if failed != nil {
@@ -80,7 +82,7 @@ func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 		request := leaderRequest{Op: opFindIDs, Partitions: partitions, IDs: idSearch{asker, unasked}, frames: q}
 		reply, err := t.broker.catalog.call(ctx, t.Topic, next, &request)
 		if err != nil {
-			failed = &failedCall{time.Now(), t.cannotFindIDs(err)}
+			failed = &failedCall{t.broker.Steady(), t.cannotFindIDs(err)}
 			t.failedSearch.Store(failed)
 			return all, failed.err
 		}

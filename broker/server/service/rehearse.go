@@ -3,7 +3,6 @@ package service
 import (
 	"cmp"
 	"errors"
-	"strings"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/protocol"
@@ -55,7 +54,7 @@ func (c *call) hideFigures(err error) error {
 	}
 	hidden := *refusal
 	hidden.Actual, hidden.Limit = 0, 0
-	if !strings.Contains(hidden.Detail, hidden.Setting) {
+	if refusal.Limit != 0 { // an error names its setting only beside its limit
 		hidden.Detail += " would exceed " + hidden.Setting
 	}
 	return &hidden

@@ -90,7 +90,7 @@ func (d databaseConnector) config() (*pgx.ConnConfig, error) {
 	}
 	config, err := parseConnectionString(text)
 	if err != nil {
-		return nil, connectionStringError(err)
+		return nil, connectionStringError(text, err)
 	}
 
 	// A prepared statement would keep a plan that was made for an empty table, and some poolers do not support them.
@@ -116,7 +116,7 @@ func parseConnectionString(text string) (*pgx.ConnConfig, error) {
 	}
 	if list := config.RuntimeParams["hostaddr"]; list != "" && !useAddresses(config, strings.Split(list, ",")) {
 		// The string has no names for the addresses, so they are their own.
-		if config, err = pgx.ParseConfig(withHost(text, list)); err != nil {
+		if config, err = pgx.ParseConfig(withParameter(text, "host", list)); err != nil {
 			return nil, err
 		}
 	}
@@ -147,21 +147,25 @@ func useAddresses(config *pgx.ConnConfig, addresses []string) bool {
 	return true
 }
 
-// withHost overrides the hosts of a connection string that has a parameter.
-func withHost(text, hosts string) string {
+// withParameter overrides a parameter of a connection string that has at least one.
+func withParameter(text, name, value string) string {
 	if strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://") {
-		return text + "&host=" + url.QueryEscape(hosts)
+		return text + "&" + name + "=" + url.QueryEscape(value)
 	}
-	return text + " host=" + hosts
+	return text + " " + name + "='" + value + "'"
 }
 
 // connectionStringError leaves out the driver's text, which cannot hide the password of a malformed string.
-func connectionStringError(err error) error {
+func connectionStringError(text string, err error) error {
 	if file, ok := errors.AsType[*os.PathError](err); ok {
 		return fmt.Errorf("the database's connection string: %w", file)
 	}
-	// The causes of this error quote only files and the values of TLS parameters.
-	if cause := errors.Unwrap(err); cause != nil && strings.HasSuffix(err.Error(), "failed to configure TLS ("+cause.Error()+")") {
+	// A string that is valid without certificates is well formed, and the cause then quotes no password.
+	for _, name := range []string{"sslrootcert", "sslcert", "sslkey"} {
+		text = withParameter(text, name, "")
+	}
+	_, plainErr := pgx.ParseConfig(text)
+	if cause := errors.Unwrap(err); cause != nil && plainErr == nil {
 		return fmt.Errorf("TLS for the database: %w", cause)
 	}
 	return errors.New("the database's connection string is invalid; " +

@@ -167,7 +167,7 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		f.add(message("sales", "k", "é学🙂")) // pgx converts nothing by default
 		f.addLine("sales", `{"id":"as in 0.9.0","key":"k","value":"Á”"}`)
 		f.db = connect(t, connection+" client_encoding=UTF8")
-		f.addLine("sales", `{"key":"k","value":"É»"}`) // in LATIN1 and WIN1252, its bytes are also valid UTF-8
+		f.addLine("sales", `{"key":"k","value":"É»"}`)     // in LATIN1 and WIN1252, its bytes are also valid UTF-8
 		f.addLine("sales", `{"value":1,"\u20ac\u3042":1}`) // its refusal quotes characters that the database lacks
 
 		f.db = connect(t, connection)
