@@ -310,9 +310,10 @@ func (s *shop) awaitLedger() {
 
 // awaitAcks waits until each sale has been acked so many times.
 func (s *shop) awaitAcks(times int) {
+	acked := regexp.MustCompile(`\bACKED\b`) // a job that met a crash was NACKED first
 	for _, id := range s.sold {
 		system.Await(s, "the ack of order "+id, func() bool {
-			return strings.Count(s.shell("millrace trace sales --key order-"+id), "ACKED") == times
+			return len(acked.FindAllString(s.shell("millrace trace sales --key order-"+id), -1)) == times
 		})
 	}
 }
