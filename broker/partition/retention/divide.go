@@ -261,7 +261,8 @@ func (r *Service) RunDivision(ctx context.Context) (report storage.CompactReport
 	r.division.CompareAndSwap(offset, 0) // before the maintenance that this requests
 	if changed {
 		report.Divided = 1
-		if d := r.forLimits.Load(); d != nil && d.offset == offset { // a trim's division applies no limit
+		// A trim's division applies no limit. Nor does one that was interrupted after some of its pieces.
+		if d := r.forLimits.Load(); d != nil && d.offset == offset && err == nil {
 			r.noteApplied(d)
 		}
 		r.divided.Store(true)
