@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -163,6 +164,32 @@ func TestTheDivisionOfATrimDoesNotCountAsThatOfALimit(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, p.Retention().DivisionWanted())
 	b.Runtime().Compactor.Compact(t.Context())
+	maintainAndCompact(t, b, p)
+	require.EqualValues(t, 2, p.PartLog().Start())
+}
+
+func TestADivisionThatIsInterruptedOnAFullDiskIsFinished(t *testing.T) {
+	disk, now := vfs.NewMem(), new(clock)
+	interrupted, interrupt := context.WithCancel(t.Context())
+	var dividing atomic.Bool
+	o := at(vfs.Fault(disk, func(op vfs.Op) error {
+		if dividing.Load() && op.Kind == vfs.OpTruncate { // the first piece has been cut off
+			interrupt()
+		}
+		return nil
+	}), now)
+	o.Upkeep = -1
+	o.ReserveBytes = 1 << 30
+	require.NoError(t, withLoweredAge(t, o, now).Close())
+	disk.SetSpace(30<<20, 1<<40) // room for a part of the segment
+	b := open(t, o)
+	p := obtain(t, b, "t")
+	b.Tend(t.Context())
+
+	dividing.Store(true)
+	report, err := p.Retention().RunDivision(interrupted)
+	require.ErrorIs(t, err, context.Canceled)
+	require.EqualValues(t, 1, report.Divided)
 	maintainAndCompact(t, b, p)
 	require.EqualValues(t, 2, p.PartLog().Start())
 }
