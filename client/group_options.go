@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -42,6 +43,10 @@ func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Con
 	for _, o := range opts {
 		errs = append(errs, o(&c))
 	}
+	if c.Load != nil && c.From.Kind != protocol.PositionStart {
+		errs = append(errs, &protocol.Error{Code: protocol.BadRequest,
+			Detail: "InitialPosition has no effect with ResumeFrom, whose function says where to start"})
+	}
 	return c, errors.Join(errs...)
 }
 
@@ -54,6 +59,20 @@ func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Con
 func InitialPosition(pos protocol.Position) GroupOption {
 	return func(c *group.Config) error {
 		c.From = pos
+		return nil
+	}
+}
+
+// ResumeFrom makes a member read each partition from the offset that load returns, whatever the group has
+// committed; 0 is the start. key is unique to the group and partition, and changes if the topic is created
+// again. load is called for each assigned partition and after each failed call of Work, and is retried
+// if it fails. Store the offsets of GroupCallOf with your results; see docs/applications/groups.md.
+func ResumeFrom(load func(ctx context.Context, topic string, partition uint32, key string) (uint64, error)) GroupOption {
+	return func(c *group.Config) error {
+		c.Load = load
+		if load == nil {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: "ResumeFrom: the function is nil"}
+		}
 		return nil
 	}
 }

@@ -14,6 +14,9 @@ type SendInterceptor func(ctx context.Context, m Message) (Message, error)
 // HandlerInterceptor wraps the handler of Queue.Work.
 type HandlerInterceptor func(next Handler) Handler
 
+// GroupInterceptor wraps the handler of Group.Work. GroupCallOf gives it the group's name.
+type GroupInterceptor func(next GroupHandler) GroupHandler
+
 // InterceptSends runs interceptors, in order, for every Message that the client's producers get. They see the
 // context of Send, AsyncContext or AckAndSend; Async has none. A Batch, which is already encoded, and redriven
 // dead letters are not intercepted.
@@ -38,10 +41,22 @@ func InterceptHandlers(interceptors ...HandlerInterceptor) Option {
 	}
 }
 
+// InterceptGroups wraps the handler of every Group.Work of the client. The first interceptor is the outermost.
+func InterceptGroups(interceptors ...GroupInterceptor) Option {
+	return func(c *config) error {
+		c.intercept.groups = append(c.intercept.groups, interceptors...)
+		if slices.ContainsFunc(interceptors, func(i GroupInterceptor) bool { return i == nil }) {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: "InterceptGroups: an interceptor is nil"}
+		}
+		return nil
+	}
+}
+
 // interceptors are those of one client.
 type interceptors struct {
 	sends    []SendInterceptor
 	handlers []HandlerInterceptor
+	groups   []GroupInterceptor
 }
 
 // interceptSend replaces m by the result of the interceptors.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 )
 
 // This file passes records to "the loop", the application's loop over Group.Batches. A claim is a partition that the
-// member owns. A piece is a part of the data that the broker has sent for a claim, and becomes one or more batches.
+// member owns. A piece is a part of the data that the broker has sent for a claim, and a batch gathers those that wait.
 
 // Batch is a range of records of one partition that the loop is processing. See client.GroupBatch.
 //
@@ -24,16 +25,15 @@ import (
 type Batch struct {
 	// immutable
 	claim *claim
-	piece wire.Piece
-	sub   uint32
-	size  int64
 
 	// atomic, written by the loop
 	end atomic.Uint64 // one past the batch's last offset
 
 	// owned by the loop
-	data    []byte // whole frames that were verified
-	spare   uint64 // number of offsets in data that cutToLimit left for later batches
+	parts   []part // consecutive pieces of the subscription sub
+	sub     uint32
+	size    int64  // bytes of those pieces
+	spare   uint64 // number of offsets in parts that were left for later batches
 	limit   int    // for cutToLimit, in decompressed bytes
 	bytes   int    // what cutToLimit counted toward the limit
 	first   uint64 // the batch's first offset; never changed
@@ -46,6 +46,37 @@ type Batch struct {
 
 	plain  protocol.Frame // the last frame that was decompressed; a remainder begins with it
 	buffer []byte         // holds the decompressed frames, of which plain is the last
+}
+
+// part is a piece in a batch.
+type part struct {
+	piece wire.Piece
+	data  []byte // whole frames that were verified
+}
+
+// frames yields the frames that may have records of the batch. It skips the broker's own frames, those before the
+// batch, and those that are meant for one queue.
+func (b *Batch) frames(yield func(protocol.Frame) bool) {
+	for i := range b.parts {
+		for rest := b.parts[i].data; len(rest) > 0; {
+			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
+			rest = rest[len(f):]
+			if _, end := f.Span(); f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
+				continue
+			}
+			if !yield(f) || b.over {
+				return
+			}
+		}
+	}
+}
+
+// drop frees the batch's pieces.
+func (b *Batch) drop() {
+	for i := range b.parts {
+		b.parts[i].piece.Drop()
+	}
+	clear(b.parts)
 }
 
 // maxKeptBuffer limits the buffer for decompressed frames that a member keeps between batches, in bytes.
@@ -87,14 +118,9 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
 		b.taken = true
 		c := b.claim
-		yielded := uint(0)
-		for rest := b.data; len(rest) > 0 && !b.over; {
-			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
-			rest = rest[len(f):]
-			// Skip the broker's own frames, records before the batch, and those that are meant for one queue.
-			if base, end := f.Span(); f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
-				continue
-			} else if base >= b.end.Load() {
+		yielded := 0
+		for f := range b.frames {
+			if base, _ := f.Span(); base >= b.end.Load() {
 				break
 			}
 			lane := wire.LaneIn(f)
@@ -152,29 +178,41 @@ func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 }
 
 // remainder returns a new batch with the records of b from offset on, which the loop has not processed and gets next.
-// It takes over the bytes of b.
+// It takes over the pieces of b that have them.
 func (b *Batch) remainder(offset uint64) *Batch {
-	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, limit: b.limit}
-	r.end.Store(b.end.Load() + b.spare)
-	for len(r.data) > 0 {
-		f := protocol.Frame(r.data[:protocol.HeaderOf(r.data).FrameSize()])
-		if _, end := f.Span(); end > offset {
+	used, usedBytes := 0, int64(0)
+	for ; used < len(b.parts); used++ {
+		p := &b.parts[used]
+		if p.data = framesFrom(p.data, offset); len(p.data) > 0 {
 			break
 		}
-		r.data = r.data[len(f):]
+		usedBytes += int64(len(p.piece.Data))
 	}
+	r := &Batch{claim: b.claim, parts: b.parts[used:], sub: b.sub, size: b.size - usedBytes, first: offset, limit: b.limit}
+	r.end.Store(b.end.Load() + b.spare)
 	if r.beginsWith(b.plain) { // it keeps only that frame, so that the buffer does not grow with each remainder
 		r.buffer = append(b.buffer[:0], b.plain...)
 		r.plain, b.buffer = r.buffer, nil
 	}
-	b.piece, b.size = wire.Piece{}, 0
+	b.parts, b.size = b.parts[:used:used], usedBytes
 	return r
+}
+
+// framesFrom returns the frames without those that end before offset.
+func framesFrom(frames []byte, offset uint64) []byte {
+	for len(frames) > 0 {
+		if _, end := protocol.Frame(frames).Span(); end > offset {
+			break
+		}
+		frames = frames[protocol.HeaderOf(frames).FrameSize():]
+	}
+	return frames
 }
 
 // beginsWith reports whether plain, which may be nil, is the decompressed form of the batch's first frame. A remainder
 // then keeps that frame, and need not decompress it again.
 func (b *Batch) beginsWith(plain protocol.Frame) bool {
-	return plain != nil && len(b.data) > 0 && protocol.HeaderOf(b.data).Offset() == plain.Header().Offset()
+	return plain != nil && len(b.parts) > 0 && protocol.HeaderOf(b.parts[0].data).Offset() == plain.Header().Offset()
 }
 
 // untouchedPause delays the return of a batch of which the loop finished nothing, so that such a loop does not spin.
@@ -192,20 +230,20 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
+		loadWait := m.loadOffsets(ctx)
 		b, wait, err := m.pop()
 		if err != nil {
 			return nil, err
 		}
 		if b == nil {
-			m.awaitAvailable(ctx, wait)
+			m.awaitAvailable(ctx, cmp.Or(wait, loadWait))
 			continue
 		}
-		hasRecords, err := m.beginBatch(b)
-		if err != nil {
+		if err := m.beginBatch(b); err != nil {
 			m.releaseBatch()
 			return nil, err
 		}
-		if !hasRecords {
+		if b.empty() {
 			m.releaseBatch()
 			continue
 		}
@@ -229,76 +267,132 @@ func (m *Member) awaitAvailable(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// beginBatch makes b the current batch, and verifies its frames.
-func (m *Member) beginBatch(b *Batch) (hasRecords bool, err error) {
+// beginBatch makes b the current batch, and fills it unless it is a remainder.
+//
+// Errors: those of gather.
+func (m *Member) beginBatch(b *Batch) error {
 	m.batch = b
 	if b.buffer == nil { // it borrows the member's buffer for decompression until releaseBatch
 		b.buffer, m.buffer = m.buffer, nil
 	}
-	if b.data != nil { // the remainder of a verified batch
-		return true, nil
+	if !b.empty() { // a remainder may have a reduced limit, which must end with it
+		return nil
 	}
-	return m.prepare(b)
+	return m.gather(b, maxBatchBytes)
 }
 
-// pop returns the next thing for the loop, taking the claims in turn. Within a claim the order is that of the log: an
-// error about unreadable records, the remainder of the last batch, and then new data. If there is nothing, wait is
-// untouchedPause while a remainder is not due yet, and otherwise 0.
+// empty reports whether the batch covers no offset.
+func (b *Batch) empty() bool { return b.end.Load() == b.first }
+
+// pop returns the next thing for the loop, taking the claims in turn. If there is nothing, wait is untouchedPause while
+// a remainder is not due yet, and otherwise 0.
 func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.closed || m.err != nil {
-		return nil, 0, cmp.Or(m.err, wire.ErrClosed)
+	if err := m.ended(); err != nil {
+		return nil, 0, err
 	}
 	for range m.order {
 		m.turn++
 		c := m.order[m.turn%len(m.order)]
-		switch {
-		case c.phase != held:
-			continue
-		case c.rewinds:
-			// A transaction was aborted, so its records must be requested again.
-			m.rewind(c)
-			continue
-		case c.fault != nil:
-			err, c.fault = c.fault, nil
-			if damage, ok := errors.AsType[*wire.CorruptError](err); ok {
-				m.skipped, m.skippedTo = c, damage.To // commitSkipped commits past the damage if the loop continues
-			}
-			m.resume(c)
-			return nil, 0, err
-		case c.rest != nil && (m.sendConn == nil || m.goAway):
-			// The member has no usable connection, so the partition may have another owner by now. The remainder waits.
-			continue
-		case c.rest != nil && c.restAt > m.now(): // the loop finished none of it last time; the pause avoids a busy loop
-			wait = untouchedPause
-			continue
-		case c.rest != nil:
-			b, c.rest = c.rest, nil
-		case c.pieces.Len() > 0:
-			b = &Batch{claim: c, piece: c.pieces.Pop(), sub: c.sub, first: c.next, limit: maxBatchBytes}
-			b.size = int64(len(b.piece.Data))
-		default:
-			continue
+		b, err := m.popFrom(c)
+		if damage, ok := errors.AsType[*wire.CorruptError](err); ok {
+			m.skipped, m.skippedTo = c, damage.To // commitSkipped commits past the damage if the loop continues
 		}
-		c.hasBatch, c.explicit, m.batchClaim = true, 0, c
-		return b, 0, nil
+		if b != nil || err != nil {
+			return b, 0, err
+		}
+		if c.rest != nil && c.restAt > m.now() {
+			wait = untouchedPause
+		}
 	}
 	return nil, wait, nil
 }
 
-// prepare verifies the frames of a batch, and ends the batch at the first bad frame or gap. The data from there on is
-// requested again. The loop thus gets all intact records first, and the damage is reported when it is at the start of a
-// batch. hasRecords is false if the batch has no records for the loop.
+// ended returns the error that has ended the member, or nil. The caller holds mu.
+func (m *Member) ended() error {
+	if m.closed {
+		return cmp.Or(m.err, wire.ErrClosed)
+	}
+	return m.err
+}
+
+// popFrom returns what comes next in a claim, if anything. The order is that of the log: an error about unreadable
+// records, the remainder of the last batch, and then an empty batch for gather to fill. The caller holds mu.
+func (m *Member) popFrom(c *claim) (b *Batch, fault error) {
+	switch {
+	case c.phase != held || c.loadDue:
+		return nil, nil
+	case c.rewinds:
+		// A transaction was aborted, so its records must be requested again.
+		m.rewind(c, c.rewindTo)
+		return nil, nil
+	case c.fault != nil:
+		fault, c.fault = c.fault, nil
+		m.resume(c)
+		return nil, fault
+	case c.rest != nil && (m.sendConn == nil || m.goAway):
+		// The member has no usable connection, so the partition may have another owner by now. The remainder waits.
+		return nil, nil
+	case c.rest != nil && c.restAt > m.now(): // the loop finished none of it last time; the pause avoids a busy loop
+		return nil, nil
+	case c.rest != nil:
+		b, c.rest = c.rest, nil
+	case c.pieces.Len() > 0:
+		b = &Batch{claim: c, parts: c.spareParts, first: c.next, limit: maxBatchBytes}
+		b.end.Store(c.next)
+		c.spareParts = nil
+	default:
+		return nil, nil
+	}
+	c.hasBatch, c.explicit = true, 0
+	m.batchClaims = append(m.batchClaims, c)
+	return b, nil
+}
+
+// gather adds the pieces that wait in a batch's partition to it, up to limit bytes, and verifies them. It never waits.
 //
 // Errors: protocol.Unsupported.
-func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
-	c, from, at := b.claim, 0, 0
+func (m *Member) gather(b *Batch, limit int) error {
+	for m.addPiece(b, limit) {
+		if intact, err := m.prepare(b); !intact {
+			return err
+		}
+	}
+	return nil
+}
+
+// addPiece moves the partition's next piece to the batch, if it continues the batch and fits. The first always fits.
+func (m *Member) addPiece(b *Batch, limit int) bool {
+	c := b.claim
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if c.pieces.Len() == 0 || c.fault != nil || c.next != b.end.Load() {
+		return false
+	}
+	next := &c.pieces.All()[0]
+	size := b.size + int64(len(next.Data))
+	mayOverlap := next.Sub != b.sub // a new subscription can begin with frames that the batch has
+	if len(b.parts) > 0 && (mayOverlap || size > int64(limit)) {
+		return false
+	}
+	b.sub, b.size = next.Sub, size
+	b.parts = append(b.parts, part{piece: c.pieces.Pop()})
+	return true
+}
+
+// prepare verifies the frames of a batch's last piece, and ends the batch at the first bad frame or gap. intact is then
+// false, and the data from there on is requested again. The loop thus gets all intact records first, and the damage is
+// reported when it is at the start of a batch.
+//
+// Errors: protocol.Unsupported.
+func (m *Member) prepare(b *Batch) (intact bool, err error) {
+	c, p, from, at := b.claim, &b.parts[len(b.parts)-1], 0, 0
 	// upTo is the offset after the last intact record so far. The batch gets the bytes between from and at.
-	upTo := b.first
-	defer func() { b.end.Store(upTo) }()
-	for rest := b.piece.Data; len(rest) > 0; rest = b.piece.Data[at:] {
-		n, bad := b.piece.Check(at)
+	upTo := b.end.Load()
+	hasRecords, followsRecords := !b.empty(), !b.empty()
+	for rest := p.piece.Data; len(rest) > 0; rest = p.piece.Data[at:] {
+		n, bad := p.piece.Check(at)
 		if bad != nil {
 			// If intact records precede the damaged frame, end the batch with them. The frame is requested again, and
 			// then comes first.
@@ -307,7 +401,7 @@ func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
 				m.refetch(c, b, upTo)
 				break
 			}
-			n := m.handleDamage(b, rest, bad)
+			n := m.handleDamage(b, &p.piece, rest, bad)
 			// handleDamage returns the number of bytes to skip, or 0 if nothing in this piece can be used.
 			if n == 0 {
 				return false, nil
@@ -320,7 +414,7 @@ func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
 		// skippedDamage is the error of a damaged frame that was skipped just before this one, or nil.
 		skippedDamage := c.damage.Passed()
 		// A gap in the offsets is normal after compaction, for which the broker sets DeliverGaps. Otherwise it is damage.
-		if base > upTo && (skippedDamage != nil || f.Opcode() == 0 && b.piece.Flags&protocol.DeliverGaps == 0) {
+		if base > upTo && (skippedDamage != nil || f.Opcode() == 0 && p.piece.Flags&protocol.DeliverGaps == 0) {
 			if hasRecords {
 				m.refetch(c, b, upTo)
 				break
@@ -333,6 +427,10 @@ func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
 		}
 		// A codec that this client does not know ends the member.
 		if codec := wire.CodecOf(f); codec != 0 && !f.Compressed() && f.Opcode() == 0 && end > upTo {
+			if followsRecords { // the loop gets the earlier deliveries first
+				m.refetch(c, b, upTo)
+				break
+			}
 			err = &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s: frame at offset %d is compressed with codec %d", c.name(), base, codec)}
 			m.fail(err)
 			return false, err
@@ -342,11 +440,12 @@ func (m *Member) prepare(b *Batch) (hasRecords bool, err error) {
 			upTo, hasRecords = end, true
 		}
 	}
-	b.data = b.piece.Data[from:at]
+	p.data = p.piece.Data[from:at]
+	b.end.Store(upTo)
 	m.mu.Lock()
 	c.next = max(c.next, upTo)
 	m.mu.Unlock()
-	return hasRecords, nil
+	return at == len(p.piece.Data), nil
 }
 
 var errMissing = errors.New("the records are missing")
@@ -375,11 +474,11 @@ func (m *Member) refetch(c *claim, b *Batch, upTo uint64) {
 // handleDamage handles a frame at the start of rest that fails its checksum. The first time, it is fetched again, since
 // it may have been corrupted in transit. After that it is skipped, and reported once its extent is known. It returns
 // the number of bytes to skip, or 0 if it has subscribed again instead.
-func (m *Member) handleDamage(b *Batch, rest []byte, cause error) (n int) {
+func (m *Member) handleDamage(b *Batch, p *wire.Piece, rest []byte, cause error) (n int) {
 	c := b.claim
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch d := c.damage.Met(cause, rest, b.piece.Last, c.next, b.piece.End); d.Remedy {
+	switch d := c.damage.Met(cause, rest, p.Last, c.next, p.End); d.Remedy {
 	case wire.SkipFrame:
 		return d.Bytes
 	case wire.GiveUp:
@@ -393,7 +492,7 @@ func (m *Member) handleDamage(b *Batch, rest []byte, cause error) (n int) {
 // subscription sub and schedules a new one. It does nothing if sub has already been replaced or the partition is being
 // given up. The caller holds mu.
 func (m *Member) resubscribe(c *claim, sub uint32) {
-	if c.draining { // releaseBatch subscribes again
+	if c.draining { // free subscribes again
 		m.clearSubscription(c)
 		return
 	}
@@ -479,19 +578,22 @@ func (m *Member) finish() error {
 	return b.damage
 }
 
-// releaseBatch ends the loop's use of the current batch, without committing it. It frees the batch's memory, and grants
-// the broker credit to send that many more bytes. It wakes the member's goroutine if a handover or a stopping broker
-// was waiting for the batch.
+// releaseBatch ends the loop's use of the current batch, if there is one, without committing it.
 func (m *Member) releaseBatch() {
-	b := m.batch
-	if b == nil {
-		return
+	if b := m.batch; b != nil {
+		m.batch = nil
+		m.free(b)
 	}
-	m.batch = nil
+}
+
+// free frees a batch's memory, and grants the broker credit to send that many more bytes. It wakes the member's
+// goroutine if a handover or a stopping broker was waiting for the batch.
+func (m *Member) free(b *Batch) {
 	b.over = true
 	c := b.claim
 	m.mu.Lock()
-	c.hasBatch, m.batchClaim = false, nil
+	c.hasBatch = false
+	m.batchClaims = slices.DeleteFunc(m.batchClaims, func(t *claim) bool { return t == c })
 	c.unread -= b.size
 	m.resume(c)
 	grant, sub := int64(0), c.sub
@@ -505,12 +607,13 @@ func (m *Member) releaseBatch() {
 	}
 	conn, batchAwaited := m.sendConn, c.phase == revoking || m.goAway
 	m.mu.Unlock()
-	b.piece.Drop()
+	b.drop()
+	c.spareParts = b.parts[:0]
 	m.peer.Poison.Release(b.buffer)
 	if b.buffer != nil && cap(b.buffer) <= maxKeptBuffer {
 		m.buffer = b.buffer[:0]
 	}
-	b.data, b.plain, b.buffer = nil, nil, nil
+	b.parts, b.plain, b.buffer = nil, nil, nil
 	if grant > 0 && conn != nil {
 		var h protocol.Header
 		h.PutCredit(sub, uint32(min(grant, 1<<31)))

@@ -35,7 +35,13 @@ type claim struct {
 	quit atomic.Bool // the phase is no longer held, so the loop must end its batch
 
 	// owned by the loop
-	damage wire.Damage
+	damage       wire.Damage
+	spareParts   []part  // for the next batch
+	trouble      trouble // used by Work
+	turn         uint64  // when Work last took from it, counted in turns
+	key          string  // names the partition to Config.Load
+	loadFailedAt int64   // when Config.Load last failed; 0 = never
+	stored       uint64  // the offset that the application's store should have; see Config.Load
 
 	// guarded by the member's mu
 	phase        phase
@@ -54,6 +60,9 @@ type claim struct {
 	revokeQueued bool  // the Revoking hook has been queued
 	announced    bool  // the Assigned hook has returned, so the partition may be read
 	pendingHooks int   // hook calls for this claim that are queued or running
+	unplaced     bool  // Config.Load has not said where to start, so the partition is not read
+	loadDue      bool  // the loop must call Config.Load before it takes more
+	heldUp       bool  // Work takes its records late, while it may take those of other claims
 	closed       bool  // the member ended while it had the claim
 
 	// guarded by the member's mu. The loop gets fault, rest and pieces in this order, which is log order.
@@ -157,8 +166,11 @@ func (c *claim) markGone() {
 	c.quit.Store(true)
 	c.m.clearSubscription(c)
 	if c.rest != nil {
-		c.rest.piece.Drop()
+		c.rest.drop()
 		c.rest = nil
+	}
+	if c.hasBatch && c.m.cancelCall != nil {
+		c.m.cancelCall(ErrFenced)
 	}
 }
 
@@ -286,7 +298,7 @@ func (m *Member) subscribe(now int64) {
 	var list []*claim
 	m.toSubscribe = slices.DeleteFunc(m.toSubscribe, func(c *claim) bool {
 		due := c.retryAt <= now
-		if due && c.announced && c.phase == held && c.sub == 0 && !slices.Contains(list, c) {
+		if due && c.announced && !c.unplaced && c.phase == held && c.sub == 0 && !slices.Contains(list, c) {
 			list = append(list, c)
 		}
 		return due
@@ -381,7 +393,8 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 	first := c.sub == sub && !c.started
 	if first {
 		c.started, c.next = true, reply.Start
-		if m.cfg.From.Kind != protocol.PositionStart && c.phase == held { // the start of the log is the same for every owner
+		// The start of the log is the same for every owner, but with Config.Load it replaces the group's commit.
+		if (m.cfg.From.Kind != protocol.PositionStart || m.cfg.Load != nil) && c.phase == held {
 			m.enqueue(c, reply.Start, nil)
 		}
 	}

@@ -88,8 +88,10 @@ func (m *Member) Owns(topic string, partition uint32) bool {
 func (m *Member) Commit(ctx context.Context, topic string, partition uint32, offset uint64) error {
 	m.mu.Lock()
 	c := m.claims[topicPartition{topic, partition}]
-	if h := m.batchClaim; h != nil && h != c && h.topic == topic && h.partition == partition {
-		c = h // the partition was lost and perhaps reassigned; the position belongs to the old claim
+	for _, h := range m.batchClaims {
+		if h.topic == topic && h.partition == partition {
+			c = h // the partition may have been lost and reassigned; the position belongs to the old claim
+		}
 	}
 	m.mu.Unlock()
 	if c == nil {
@@ -132,6 +134,9 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 			return failed(c.unknownOutcomes != unknownOutcomes || errors.Is(err, wire.ErrClosed), err)
 		}
 		c.explicit = max(c.explicit, offset)
+		if !c.announced { // the Assigned hook has chosen where to start
+			c.started, c.next = true, offset
+		}
 		return nil
 	case <-ctx.Done():
 		return failed(true, ctx.Err())

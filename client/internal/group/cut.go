@@ -1,9 +1,6 @@
 package group
 
-import (
-	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/flow"
-)
+import "github.com/millrace-mq/millrace/protocol"
 
 // maxBatchBytes bounds the decompressed size of a batch with more than one record. The broker applies the same limit
 // to a delivery, but counts stored bytes and cannot split a frame.
@@ -21,13 +18,8 @@ func (b *Batch) cutToLimit() {
 // fitting returns the end of the records that fit in the batch's limit, which is whole if all do. It counts their
 // decompressed bytes in b.bytes. It looks at single records only if the first frame alone is too large.
 func (b *Batch) fitting(whole uint64) uint64 {
-	for rest := b.data; len(rest) > 0; {
-		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
-		rest = rest[len(f):]
-		base, end := f.Span()
-		if f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
-			continue
-		}
+	for f := range b.frames {
+		base, _ := f.Span()
 		if size := f.DecompressedSize(); b.bytes+size <= b.limit {
 			b.bytes += size
 			continue

@@ -27,6 +27,9 @@ type Config struct {
 	Hold     time.Duration       // how long the loop may hold a batch without progress; 0 = forever
 	Stops    map[string][]uint64 // by topic and partition: the offsets at which reading stops
 
+	// Load returns the offset that the application has stored for a partition; see client.ResumeFrom. It may be nil.
+	Load func(ctx context.Context, topic string, partition uint32, key string) (uint64, error)
+
 	// The GroupHooks of package client. Each may be nil.
 	Assigned func(topic string, partitions []uint32)
 	Revoking func(topic string, partitions []uint32)

@@ -65,6 +65,9 @@ func (m *Member) afterHook(list []*claim) {
 	for _, c := range list {
 		c.pendingHooks--
 		c.announced = true
+		if c.loadDue {
+			concurrent.Wake(m.available)
+		}
 		switch {
 		case c.phase == held && c.sub == 0 && m.sendConn != nil && !slices.Contains(m.toSubscribe, c):
 			m.toSubscribe = append(m.toSubscribe, c)

@@ -224,11 +224,11 @@ func (in *Input) Unknown(cause error) {
 	in.claim.m.fail(failed)
 }
 
-// rewind reads a claim again from the input of an aborted transaction. The caller holds mu, and the loop has no batch.
-func (m *Member) rewind(c *claim) {
+// rewind drops what was read of a claim, and reads on at offset. The caller holds mu, and the loop has no batch of it.
+func (m *Member) rewind(c *claim, offset uint64) {
 	if c.rest != nil {
 		c.unread -= c.rest.size
-		c.rest.piece.Drop()
+		c.rest.drop()
 	}
 	if c.sub != 0 {
 		m.stale = append(m.stale, c.sub)
@@ -236,7 +236,7 @@ func (m *Member) rewind(c *claim) {
 	m.clearSubscription(c)
 	c.rewinds, c.draining = false, false
 	c.rest, c.fault = nil, nil
-	c.next = c.rewindTo
+	c.next = offset
 	m.toSubscribe = append(m.toSubscribe, c)
 	concurrent.Wake(m.wake)
 }

@@ -26,7 +26,7 @@ var (
 	errOtherNode        = errors.New("the broker has a different data directory, with different topics")
 )
 
-// Member is one running Batches. Its goroutine, run, maintains the connection and the membership, applies the
+// Member is one running Batches or Work. Its goroutine, run, maintains the connection and the membership, applies the
 // coordinator's pushes, and queues incoming data on the claims. The application's loop ("the loop") takes batches from
 // there. A goroutine that commits sends the request itself, and the connection's reader passes it the response.
 //
@@ -74,6 +74,7 @@ type Member struct {
 	records   recordStore
 	skipped   *claim // claim whose damage was just reported to the loop; nil = none
 	skippedTo uint64 // end of that damage
+	loads     pacer  // of the calls of Config.Load
 	warned    bool   // the warning about an untouched batch was logged
 
 	// guarded by mu
@@ -81,9 +82,10 @@ type Member struct {
 	idle            sync.Cond  // signaled when commitsInFlight reaches 0 or runHooks ends
 	sendConn        *wire.Conn // conn while requests can be sent, otherwise nil
 	claims          map[topicPartition]*claim
-	batchClaim      *claim   // claim of the current batch; nil = none
-	order           []*claim // the values of claims, in order of assignment
-	turn            int      // round-robin position in order
+	batchClaims     []*claim                // those of the current batch or call
+	cancelCall      context.CancelCauseFunc // ends the context of the running handler; nil = none
+	order           []*claim                // the values of claims, in order of assignment
+	turn            int                     // round-robin position in order
 	bySub           map[uint32]*claim
 	handles         map[topicPartition]uint32 // open handles on sendConn
 	offsetEpochs    map[topicPartition]uint32 // the last epoch under which a transactional producer got an offset to commit
@@ -132,6 +134,7 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 		topics: make(map[string]memberTopic), offsetEpochs: make(map[topicPartition]uint32),
 	}
 	m.idle.L = &m.mu
+	m.loads = newPacer()
 	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(firstSession.Milliseconds())
 	m.life, m.end = context.WithCancel(peer.Life)
 	go m.run()
@@ -215,6 +218,9 @@ func (m *Member) fail(err error) {
 	m.mu.Lock()
 	if m.err == nil {
 		m.err = err
+	}
+	if m.cancelCall != nil {
+		m.cancelCall(err)
 	}
 	m.mu.Unlock()
 	concurrent.Wake(m.available)
@@ -405,6 +411,9 @@ func (m *Member) handleData(p *wire.Piece) {
 	}
 	c.unread += n
 	c.behind = !p.Last || p.Flags&(protocol.DeliverEnd|protocol.DeliverDone) == 0
+	if c.heldUp { // each small piece would keep a whole read buffer that other partitions have filled
+		p.Detach()
+	}
 	c.pieces.Push(*p)
 	m.mu.Unlock()
 	m.backoff.Reset()

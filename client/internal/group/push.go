@@ -261,6 +261,7 @@ func (m *Member) assign(list []protocol.GroupAssigned) (fresh []*claim) {
 			if it.Committed != protocol.NoStop {
 				c.started, c.next, c.highest = true, it.Committed, it.Committed
 			}
+			c.unplaced, c.loadDue = m.cfg.Load != nil, m.cfg.Load != nil
 			m.claims[at] = c
 			m.order = append(m.order, c)
 			fresh = append(fresh, c)

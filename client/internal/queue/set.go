@@ -39,7 +39,7 @@ func (c *Collector) run(members []*member) {
 	go func() {
 		err := errExited // stays if the handler calls runtime.Goexit
 		defer func() { returned <- unlessTimedOut(ctx, err) }()
-		err = call(ctx, c.cfg.Handler, deliveries)
+		err = Call(ctx, c.cfg.Handler, deliveries)
 	}()
 	select {
 	case err := <-returned:

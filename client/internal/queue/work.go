@@ -28,6 +28,16 @@ func Verdict(verb protocol.SettleVerb, millis uint32, err error) error {
 	return &verdict{verb: verb, millis: millis, err: err}
 }
 
+// VerdictOf returns what a handler's error asks for. chosen is false for a plain error, which is a nack without a delay
+// of its own.
+func VerdictOf(err error) (verb protocol.SettleVerb, delay time.Duration, chosen bool) {
+	v, ok := errors.AsType[*verdict](err)
+	if !ok {
+		return protocol.SettleNack, 0, false
+	}
+	return v.verb, time.Duration(v.millis) * time.Millisecond, true
+}
+
 // IsPostponed reports whether a handler's error snoozes or releases its message.
 func IsPostponed(err error) bool {
 	v, ok := errors.AsType[*verdict](err)
@@ -207,7 +217,7 @@ func (w *workerGroup) handle(r *runner, d *Delivery) (abandoned bool) {
 	if timeout > 0 || ctx.Err() != nil {
 		defer context.AfterFunc(ctx, func() { w.startGrace(r) })()
 	}
-	err = call(ctx, w.handler, d)
+	err = Call(ctx, w.handler, d)
 	return false
 }
 
@@ -248,8 +258,8 @@ func (c *consumer) resultOfNil(d *Delivery) (settledByHandler bool, err error) {
 	return d.state >= settling, d.endErr
 }
 
-// call runs the handler of a job or of a set, and converts a panic into an error.
-func call[T any](ctx context.Context, handler func(context.Context, T) error, jobs T) (err error) {
+// Call runs the handler of a job, a set or a group, and converts a panic into an error.
+func Call[T any](ctx context.Context, handler func(context.Context, T) error, jobs T) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = &PanicError{Value: p, Stack: panicStack()}

@@ -14,6 +14,9 @@ type Backoff struct {
 	n         int
 }
 
+// NewBackoff returns a Backoff with its own range.
+func NewBackoff(low, high time.Duration) Backoff { return Backoff{low: low, high: high} }
+
 // Next returns the delay before the next attempt.
 func (b *Backoff) Next() time.Duration {
 	d := min(b.high, b.low<<b.n)

@@ -16,6 +16,9 @@ type Identity struct {
 	id   uint64 // 0 = there was no topic
 }
 
+// ID returns the id that Changed has last seen, or 0 if it has seen none.
+func (t *Identity) ID() uint64 { return t.id }
+
 // Changed requests the topic's id and reports whether it differs from the previous one. Call it after OPEN and before
 // SUBSCRIBE: if the topic is replaced in between, the handle is refused.
 //

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"sync"
 	"sync/atomic"
 
@@ -167,6 +168,14 @@ func (p *Piece) Drop() {
 		p.chunk.release()
 	}
 	*p = Piece{}
+}
+
+// Detach copies the data of a piece after Hand, and releases its buffer.
+func (p *Piece) Detach() {
+	detached := *p
+	detached.chunk, detached.Data = nil, bytes.Clone(p.Data)
+	p.Drop()
+	*p = detached
 }
 
 // Hand transfers a piece to the caller, so that it no longer counts toward the inbox's limit. The caller must bound the

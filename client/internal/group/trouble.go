@@ -1,0 +1,223 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file decides what Work does after a call. An error does not say whether one record is bad or the handler's
+// database is down, so one rule serves both. The records of the failed call become suspects. Each claim repeats its
+// suspects in calls of its own, and each failure there leaves only that call's records as suspects, and halves the next.
+// Failures in a row slow all such calls down, and any success ends the pause. After an outage, a claim thus needs at
+// most two calls before it shares full calls again.
+
+// The ranges of the pauses.
+const (
+	minCallPause   = 10 * time.Millisecond // between failing calls of a member
+	maxCallPause   = time.Second
+	minRecordPause = 100 * time.Millisecond // between attempts at one record
+	maxRecordPause = 5 * time.Second
+)
+
+// pacer spaces out attempts that keep failing.
+type pacer struct {
+	due     int64 // earliest time of the next attempt
+	backoff wire.Backoff
+}
+
+func newPacer() pacer { return pacer{backoff: wire.NewBackoff(minCallPause, maxCallPause)} }
+
+func (p *pacer) fail(now int64) { p.due = now + int64(p.backoff.Next()) }
+
+func (p *pacer) succeed() {
+	p.due = 0
+	p.backoff.Reset()
+}
+
+// trouble is what failed calls have left in a claim. The zero value means none.
+type trouble struct {
+	suspects  int   // how many of the next records were in the last failed call
+	limit     int   // the most records in the next call, while there are suspects
+	due       int64 // earliest time of the next call
+	postponed bool  // the handler has snoozed or released the last call
+
+	// The record that holds up the claim, if attempts is not 0.
+	offset   uint64
+	attempts int
+	backoff  wire.Backoff
+}
+
+// isolated reports whether the claim has calls of its own.
+func (t *trouble) isolated() bool { return t.suspects > 0 }
+
+// attemptsAt returns how often the record at offset has failed alone.
+func (t *trouble) attemptsAt(offset uint64) int {
+	if t.offset != offset {
+		return 0
+	}
+	return t.attempts
+}
+
+// pacerOf returns the pacer of a claim's next call.
+func (w *worker) pacerOf(c *claim) *pacer {
+	if c.trouble.isolated() {
+		return &w.retries
+	}
+	return &w.shared
+}
+
+// succeed lets the offsets pass the records of a call whose handler has returned nil.
+func (w *worker) succeed() {
+	w.shared.succeed()
+	w.retries.succeed()
+	for _, s := range w.shares {
+		s.batch.claim.stored = s.batch.End()
+		w.pass(s)
+	}
+}
+
+// pass marks the records of a share as handled.
+func (w *worker) pass(s share) {
+	c := s.batch.claim
+	s.batch.handled = s.batch.End()
+	suspects := max(c.trouble.suspects-s.records, 0)
+	limit := min(c.trouble.limit, suspects)
+	w.m.endTrouble(c)
+	c.trouble.suspects, c.trouble.limit = suspects, limit
+}
+
+// endTrouble forgets the failures of a claim.
+func (m *Member) endTrouble(c *claim) {
+	if t := &c.trouble; t.attempts > 0 {
+		m.peer.Log.Info("partition continues", "group", m.cfg.Group, "partition", c.name(), "offset", t.offset)
+		m.noteHoldUp(c, t.offset, t.attempts, nil)
+	}
+	c.trouble = trouble{}
+}
+
+// fail handles the error that the handler has returned. first is the call's first record.
+func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
+	m, c := w.m, w.shares[0].batch.claim
+	w.doubtOffsets()
+	verb, delay, chosen := queue.VerdictOf(err)
+	if queue.IsPostponed(err) {
+		w.postpone(delay)
+		return
+	}
+	alone, dead := w.records == 1, verb == protocol.SettleDead
+	if dead && !alone { // the handler works, so the search for the record needs no pause
+		w.narrow()
+		return
+	}
+	if dead {
+		refusal := m.storeDeadLetter(ctx, c, first, c.trouble.attemptsAt(first.Offset)+1, err)
+		if refusal == nil {
+			queue.VisibleLog(m.peer).Warn("millrace: the group's handler made a record a dead letter",
+				"group", m.cfg.Group, "partition", c.name(), "offset", first.Offset, "err", err)
+			w.pass(w.shares[0])
+			return
+		}
+		err = fmt.Errorf("%w; its dead letter was not stored: %w", err, refusal)
+	}
+	w.pacerOf(c).fail(m.now())
+	w.narrow()
+	if alone {
+		w.holdUp(c, first.Offset, err)
+	} else {
+		queue.VisibleLog(m.peer).Warn("millrace: the group's handler failed; its records come again in smaller calls",
+			"group", m.cfg.Group, "records", w.records, "partitions", len(w.shares), "err", err)
+		w.delay(minCallPause)
+	}
+	if chosen && !dead {
+		w.delay(delay)
+	}
+}
+
+// narrow makes the records of the call the suspects of their claims.
+func (w *worker) narrow() {
+	for _, s := range w.shares {
+		t := &s.batch.claim.trouble
+		t.suspects, t.limit = s.records, s.records
+		if len(w.shares) == 1 {
+			t.limit = (s.records + 1) / 2
+		}
+	}
+}
+
+// delay makes the claims of the call wait for d.
+func (w *worker) delay(d time.Duration) {
+	due := w.m.now() + int64(d)
+	for _, s := range w.shares {
+		s.batch.claim.trouble.due = due
+	}
+}
+
+// postpone repeats the call after d. Only a call that is postponed again is split: the handler may then be waiting
+// because of one record, which must not stop the other partitions.
+func (w *worker) postpone(d time.Duration) {
+	again := false
+	for _, s := range w.shares {
+		t := &s.batch.claim.trouble
+		again = again || t.postponed
+		t.postponed = true
+	}
+	if again {
+		w.pacerOf(w.shares[0].batch.claim).fail(w.m.now())
+		w.narrow()
+	}
+	w.delay(max(d, untouchedPause))
+}
+
+// holdUp reports that a claim cannot get past offset, and delays its next attempt.
+func (w *worker) holdUp(c *claim, offset uint64, cause error) {
+	m, t := w.m, &c.trouble
+	if t.attemptsAt(offset) == 0 {
+		t.offset, t.attempts, t.backoff = offset, 0, wire.NewBackoff(minRecordPause, maxRecordPause)
+	}
+	t.attempts++
+	t.due = m.now() + int64(t.backoff.Next())
+	m.mu.Lock()
+	c.heldUp = true
+	m.mu.Unlock()
+	queue.VisibleLog(m.peer).Error("millrace: a record holds up its partition, and is tried again",
+		"group", m.cfg.Group, "partition", c.name(), "offset", offset, "attempts", t.attempts, "err", cause)
+	m.noteHoldUp(c, offset, t.attempts, cause)
+}
+
+// handleFault handles records that cannot be read. Damage may be repaired, so it holds up the claim. Removed records
+// never return, and waiting for them would only lose more.
+func (w *worker) handleFault(c *claim, fault error) {
+	m := w.m
+	damage, damaged := errors.AsType[*wire.CorruptError](fault)
+	if !damaged {
+		queue.VisibleLog(m.peer).Error("millrace: records are gone, and the group continues without them",
+			"group", m.cfg.Group, "err", fault)
+		m.endTrouble(c)
+		return
+	}
+	w.holdUp(c, damage.From, fault)
+	c.damage = wire.Damage{}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.rewind(c, damage.From)
+	c.retryAt = c.trouble.due
+}
+
+// doubtOffsets makes the claims of a failed call load their offsets again. The handler's transaction may have committed
+// after all, or have found that another member or a restore has changed them.
+func (w *worker) doubtOffsets() {
+	if w.m.cfg.Load == nil {
+		return
+	}
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	for _, s := range w.shares {
+		s.batch.claim.loadDue = true
+	}
+}

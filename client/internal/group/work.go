@@ -1,0 +1,374 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file is the loop of Work. A call is one batch from each of some claims. The claims without trouble share their
+// calls, and each of the others has calls of its own; see trouble.go.
+
+const (
+	maxCallRecords   = 10_000
+	maxCallBytes     = 4 << 20 // after decompression; a call ends with the record that reaches it
+	firstCallRecords = 500     // until the handler's speed is known
+	callsPerHold     = 5       // a call should take at most this fraction of Config.Hold
+
+	// drainTimeout is how long the running call keeps its context after a stop.
+	drainTimeout = 30 * time.Second
+)
+
+var errDrainOver = fmt.Errorf("client: the handler did not return within %v of the stop", drainTimeout)
+
+// Handler handles the records of one call. It must not change the slice.
+type Handler func(ctx context.Context, records []*wire.Record) error
+
+// Call describes a call of a Handler. Package client documents it.
+type Call struct {
+	Group    string
+	Keys     []string
+	From, To []uint64
+}
+
+type callKey struct{}
+
+// CallOf returns the call that a handler's context belongs to.
+func CallOf(ctx context.Context) Call {
+	call, _ := ctx.Value(callKey{}).(Call) // another context has the zero value
+	return call
+}
+
+// share is the part of a call that is from one claim.
+type share struct {
+	batch   *Batch
+	records int
+}
+
+// worker is one running Work.
+//
+// Ownership: the goroutine that called Work, which is the member's loop.
+type worker struct {
+	m       *Member
+	handler Handler
+	base    context.Context // parent of the handlers' contexts
+
+	maxRecords int   // of a call, for the speed of the handler
+	shared     pacer // of the calls of claims without trouble
+	retries    pacer // of the other calls
+	retryFirst bool  // the two kinds take turns
+	turns      uint64
+	ready      []*claim // those with something to take, the longest unserved first
+
+	// The current call.
+	shares  []share
+	records int // how many are in the member's recordStore
+	bytes   int
+	buffer  []byte // its decompressed frames
+}
+
+// Work starts a member and calls handler until ctx ends; see client.Group.Work. It calls entered before the first call,
+// and left after the member has ended.
+//
+// Errors: those that end the member.
+func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, entered, left func(*Member)) error {
+	if ctx.Err() != nil {
+		return nil
+	}
+	m := start(peer, cfg)
+	entered(m)
+	defer left(m)
+	defer m.shutdown()
+
+	base, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+	drain := time.AfterFunc(math.MaxInt64, func() { cancel(errDrainOver) })
+	defer drain.Stop()
+	defer context.AfterFunc(ctx, func() { drain.Reset(drainTimeout) })()
+
+	w := &worker{m: m, handler: handler, maxRecords: firstCallRecords, shared: newPacer(), retries: newPacer()}
+	w.base = context.WithValue(base, callKey{}, Call{Group: cfg.Group})
+	defer w.endCall() // also if the handler ends the goroutine
+	for ctx.Err() == nil {
+		loadWait := m.loadOffsets(ctx)
+		wait, err := w.fillCall()
+		switch {
+		case err != nil:
+			return err
+		case len(w.shares) == 0:
+			m.awaitAvailable(ctx, sooner(wait, loadWait))
+		case ctx.Err() == nil:
+			w.call()
+			w.endCall()
+		}
+	}
+	return nil
+}
+
+// sooner returns the shorter of two waits, of which 0 means for ever.
+func sooner(a, b time.Duration) time.Duration {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+// fillCall gathers the next call. If it finds no records, wait is the time until some are due, or 0 if none wait.
+//
+// Errors: those that end the member.
+func (w *worker) fillCall() (wait time.Duration, err error) {
+	if err := w.findReady(); err != nil {
+		return 0, err
+	}
+	now := w.m.now()
+	w.retryFirst = !w.retryFirst
+	for _, retry := range [...]bool{w.retryFirst, !w.retryFirst} {
+		for _, c := range w.ready {
+			if c.trouble.isolated() != retry {
+				continue
+			}
+			if due := max(c.trouble.due, w.pacerOf(c).due); due > now {
+				wait = sooner(wait, time.Duration(due-now))
+				continue
+			}
+			if err := w.takeFrom(c); err != nil {
+				return 0, err
+			}
+			if retry && w.records > 0 || w.records >= w.maxRecords || w.bytes >= maxCallBytes {
+				break
+			}
+		}
+		if w.records > 0 {
+			return 0, nil
+		}
+	}
+	return wait, nil
+}
+
+// findReady lists the claims that have something to take.
+//
+// Errors: those that end the member.
+func (w *worker) findReady() error {
+	m := w.m
+	clear(w.ready)
+	w.ready = w.ready[:0]
+	m.mu.Lock()
+	for _, c := range m.order {
+		if c.phase == held && c.pending() {
+			w.ready = append(w.ready, c)
+		}
+	}
+	err := m.ended()
+	m.mu.Unlock()
+	slices.SortFunc(w.ready, func(a, b *claim) int { return cmp.Compare(a.turn, b.turn) })
+	return err
+}
+
+// takeFrom adds the waiting records of a claim to the call, as far as they fit.
+//
+// Errors: those that end the member.
+func (w *worker) takeFrom(c *claim) error {
+	m := w.m
+	w.turns++
+	c.turn = w.turns
+	m.mu.Lock()
+	b, fault := m.popFrom(c)
+	m.mu.Unlock()
+	if fault != nil {
+		w.handleFault(c, fault)
+		concurrent.Wake(m.available) // records may wait behind it
+	}
+	if b == nil {
+		return nil
+	}
+	if err := m.gather(b, maxCallBytes-w.bytes); err != nil {
+		m.free(b)
+		return err
+	}
+	limit := w.maxRecords
+	if c.trouble.isolated() {
+		limit = min(limit, c.trouble.limit)
+	}
+	before := w.records
+	damage := w.decode(b, limit)
+	if w.records > before { // any damage comes again, at the start of the next batch
+		w.shares = append(w.shares, share{batch: b, records: w.records - before})
+		return nil
+	}
+	b.handled = b.End() // these offsets have no records for the group
+	m.settle(b)
+	m.send()
+	if damage != nil {
+		w.holdUp(c, b.End(), damage)
+	}
+	concurrent.Wake(m.available) // more may wait behind the batch
+	return nil
+}
+
+// decode adds records of b to the call, until that has limit records or maxCallBytes, and ends b after them. It also
+// ends b before a frame with malformed records, and returns the error for that.
+func (w *worker) decode(b *Batch, limit int) (damage error) {
+	c, store := b.claim, &w.m.records
+	first, whole := b.first, b.End()
+	end := whole
+	n, bytes := w.records, w.bytes
+frames:
+	for f := range b.frames {
+		base, frameEnd := f.Span()
+		if base >= whole {
+			break
+		}
+		base = max(base, first)
+		if n >= limit || bytes >= maxCallBytes {
+			end = base
+			break
+		}
+		before := n
+		lane := wire.LaneIn(f)
+		it := protocol.Records(w.decompressed(f))
+		for r := store.at(n); it.NextInto(&r.Record) && r.Offset < whole; r = store.at(n) {
+			if r.Offset+uint64(r.Span) <= first {
+				continue
+			}
+			if n >= limit || bytes >= maxCallBytes {
+				end = r.Offset
+				break frames
+			}
+			r.Topic, r.Partition, r.Lane = c.topic, c.partition, lane
+			bytes += len(r.Key) + len(r.Value) + len(r.Headers)
+			n++
+		}
+		if err := it.Err(); err != nil {
+			damage = &wire.CorruptError{Topic: c.topic, Partition: c.partition, From: base, To: frameEnd, Err: err}
+			n, end = before, base
+			break
+		}
+	}
+	w.records, w.bytes = n, bytes
+	b.spare = whole - end
+	b.end.Store(end)
+	return damage
+}
+
+// decompressed returns the frame f, decompressed if necessary. It is valid until endCall.
+func (w *worker) decompressed(f protocol.Frame) protocol.Frame {
+	if !f.Compressed() {
+		return f
+	}
+	start := len(w.buffer)
+	longer, err := protocol.AppendDecompressed(w.buffer, f)
+	if err != nil {
+		return f // the iterator reports the error
+	}
+	w.buffer = longer
+	return longer[start:]
+}
+
+// call runs the handler, and decides what becomes of the records.
+func (w *worker) call() {
+	m := w.m
+	ctx, cancel := context.WithCancelCause(w.describeCall())
+	defer cancel(nil)
+	if !w.watch(cancel) {
+		return
+	}
+	records := m.records.places[:w.records]
+	first := *records[0] // the handler may change it
+	began := m.now()
+	m.busy.Store(true) // checkStuck times the handler from here
+	err := queue.Call(ctx, w.handler, records)
+	switch {
+	case err == nil:
+		w.adaptSize(time.Duration(m.now() - began))
+		w.succeed()
+	case ctx.Err() == nil:
+		w.fail(ctx, &first, err)
+	case errors.Is(context.Cause(ctx), errDrainOver):
+		queue.VisibleLog(m.peer).Warn("millrace: the group's handler did not finish in time after the stop; "+
+			"its records come again", "group", m.cfg.Group, "records", w.records, "err", err)
+	default: // a partition was lost, which is no fault of the records
+		w.doubtOffsets()
+	}
+}
+
+// describeCall returns the context that CallOf reads.
+func (w *worker) describeCall() context.Context {
+	cfg := w.m.cfg
+	if cfg.Load == nil {
+		return w.base
+	}
+	n := len(w.shares)
+	call := Call{Group: cfg.Group, Keys: make([]string, n), From: make([]uint64, n), To: make([]uint64, n)}
+	for i, s := range w.shares {
+		call.Keys[i], call.From[i], call.To[i] = s.batch.claim.key, s.batch.claim.stored, s.batch.End()
+	}
+	return context.WithValue(w.base, callKey{}, call)
+}
+
+// watch makes the loss of one of the call's claims cancel it. It returns false if one is being given up already.
+func (w *worker) watch(cancel context.CancelCauseFunc) bool {
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	w.m.cancelCall = cancel
+	return w.m.err == nil && !slices.ContainsFunc(w.shares, func(s share) bool { return !s.batch.Held() })
+}
+
+// adaptSize sizes later calls by the time that this one took, so that a handler that is slow for each record does not
+// exceed Config.Hold when it falls behind.
+func (w *worker) adaptSize(took time.Duration) {
+	target := w.m.cfg.Hold / callsPerHold
+	fitting := maxCallRecords
+	if target > 0 && took > 0 {
+		fitting = int(min(float64(w.records)*float64(target)/float64(took), maxCallRecords))
+	}
+	if took <= target { // the time of a small call may be mostly overhead
+		fitting = max(fitting, w.maxRecords)
+	}
+	w.maxRecords = max(fitting, 1)
+}
+
+// endCall commits what was handled of the call, and leaves the other records to their claims.
+func (w *worker) endCall() {
+	m := w.m
+	m.noteStep()
+	m.busy.Store(false)
+	m.mu.Lock()
+	m.cancelCall = nil
+	m.mu.Unlock()
+	for _, s := range w.shares {
+		m.settle(s.batch)
+	}
+	m.send()
+	m.peer.Poison.Release(w.buffer)
+	if cap(w.buffer) > maxKeptBuffer {
+		w.buffer = nil
+	}
+	clear(w.shares)
+	w.shares, w.records, w.bytes, w.buffer = w.shares[:0], 0, 0, w.buffer[:0]
+}
+
+// settle queues a commit of the handled records of a batch of Work, keeps the others as its claim's remainder, and frees
+// it. The caller calls send afterwards.
+func (m *Member) settle(b *Batch) {
+	c, end := b.claim, b.End()
+	m.mu.Lock()
+	done := min(max(b.first, b.handled, c.explicit), end)
+	if b.handled > b.first {
+		m.autoCommit(c, done)
+	}
+	if done < end+b.spare && c.phase == held {
+		c.rest = b.remainder(done)
+	}
+	c.heldUp = c.trouble.isolated() || c.trouble.postponed
+	m.mu.Unlock()
+	m.free(b)
+}
