@@ -1,8 +1,11 @@
 package client_test
 
 import (
+	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -123,5 +126,47 @@ func BenchmarkRead(b *testing.B) {
 			}
 			n++
 		}
+	}
+}
+
+// BenchmarkGroupWork has a new group read a backlog with an empty handler. The time to join does not count.
+func BenchmarkGroupWork(b *testing.B) {
+	for _, load := range []struct{ partitions, size, perFrame, records int }{
+		{8, 100, 1000, 1_000_000}, {8, 1024, 1000, 150_000}, {8, 100, 1, 400_000}, {64, 100, 1, 400_000},
+	} {
+		b.Run(fmt.Sprintf("%+v", load), func(b *testing.B) {
+			c := sink(b, uint64(load.partitions))
+			p := producer(b, c, client.BatchRecords(load.perFrame))
+			msg := client.Message{Topic: "t", Value: make([]byte, load.size)}
+			for i := range load.records {
+				msg.Partition = client.Partition(uint32(i / load.perFrame % load.partitions))
+				require.NoError(b, p.Async(msg, nil))
+			}
+			require.NoError(b, p.Close(b.Context()))
+			var reading time.Duration
+			groups, calls := 0, 0
+			b.ReportAllocs()
+			for b.Loop() {
+				groups++
+				g, err := c.JoinGroup(fmt.Sprint("g", groups), []string{"t"})
+				require.NoError(b, err)
+				ctx, stop := context.WithCancel(b.Context())
+				var began time.Time
+				left := load.records
+				require.NoError(b, g.Work(ctx, func(_ context.Context, records []*client.Record) error {
+					if calls++; began.IsZero() {
+						began = time.Now()
+					}
+					if left -= len(records); left == 0 {
+						reading += time.Since(began)
+						stop()
+					}
+					return nil
+				}))
+				stop()
+			}
+			b.ReportMetric(float64(groups*load.records)/reading.Seconds(), "records/s")
+			b.ReportMetric(float64(groups*load.records)/float64(calls), "records/call")
+		})
 	}
 }

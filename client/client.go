@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
@@ -42,6 +43,7 @@ type Client struct {
 	// guarded by mu
 	mu        sync.Mutex
 	producers map[*Producer]struct{}
+	members   map[*group.Member]*Group // those that are running; nil until the first
 	closed    bool
 }
 

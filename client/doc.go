@@ -12,7 +12,7 @@
 // A [Group] shares its partitions among members and commits their offsets:
 //
 //	g, err := c.JoinGroup("audit", []string{"orders"})
-//	for batch, err := range g.Batches(ctx) { for rec := range batch.Records() { … } }
+//	err = g.Work(ctx, func(ctx context.Context, records []*client.Record) error { … })
 //
 // A [Queue] leases single messages to workers, with retries and dead letters:
 //
@@ -31,7 +31,7 @@
 // protocol.UnknownOutcome. [ProducerName] lets a new producer fence its predecessors, and [Unnumbered] and
 // [NoRetry] turn idempotence off.
 //
-// Groups deliver at least once. Records are committed after the loop has processed them, and a partition's
+// Groups deliver at least once. Records are committed after they have been processed, and a partition's
 // next owner continues from there. In a rebalance only the partitions that move pause, and a former
 // owner's commits fail with [ErrFenced].
 //

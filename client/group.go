@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"sync"
 
 	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/protocol"
@@ -33,24 +32,17 @@ type CommitError = group.CommitError
 // in order, and the broker stores the committed offsets.
 //
 //	g, err := c.JoinGroup("billing", []string{"orders"})
-//	for batch, err := range g.Batches(ctx) {
-//		if err != nil { … }
-//		for rec := range batch.Records() { … }
-//	}
+//	err = g.Work(ctx, func(ctx context.Context, records []*client.Record) error { … })
 //
-// A Group is safe for concurrent use. Each call of Batches is a separate member with its own connection.
+// A Group is safe for concurrent use. Each call of Work or Batches is a separate member with its own connection.
 type Group struct {
 	// immutable
 	c   *Client
 	cfg group.Config
-
-	// guarded by mu
-	mu      sync.Mutex
-	members map[*group.Member]struct{}
 }
 
 // JoinGroup returns a Group that reads 1 to protocol.MaxGroupTopics topics. It sends nothing: a member
-// joins when Batches starts and leaves when it ends. Missing topics are created on joining if the broker
+// joins when Work or Batches starts and leaves when it ends. Missing topics are created on joining if the broker
 // allows it. If a topic is deleted later, members wait for it to return.
 //
 // Errors: BadName, BadRequest and all invalid options, joined.
@@ -60,10 +52,10 @@ func (c *Client) JoinGroup(name string, topics []string, opts ...GroupOption) (*
 		return nil, err
 	}
 	cfg.Drain = c.peer.RequestTimeout
-	return &Group{c: c, cfg: cfg, members: make(map[*group.Member]struct{})}, nil
+	return &Group{c: c, cfg: cfg}, nil
 }
 
-// Batches joins the group and yields this member's batches until ctx ends. A batch is a range of one
+// Batches joins the group and yields this member's batches until ctx ends. A batch is what waits in one
 // partition under one owner epoch. It and its records are valid until the next iteration. GroupCredit
 // limits how much is read ahead.
 //
@@ -101,22 +93,37 @@ func (g *Group) Batches(ctx context.Context) iter.Seq2[*GroupBatch, error] {
 	}
 }
 
-// enter registers a running member, so that Group.Commit can find the owner of a partition.
+// enter registers a running member, so that Group.Commit and Client.SeekGroup can find the owner of a partition.
 func (g *Group) enter(m *group.Member) {
-	g.mu.Lock()
-	g.members[m] = struct{}{}
-	g.mu.Unlock()
+	g.c.mu.Lock()
+	defer g.c.mu.Unlock()
+	if g.c.members == nil {
+		g.c.members = make(map[*group.Member]*Group)
+	}
+	g.c.members[m] = g
 }
 
 func (g *Group) remove(m *group.Member) {
-	g.mu.Lock()
-	delete(g.members, m)
-	g.mu.Unlock()
+	g.c.mu.Lock()
+	defer g.c.mu.Unlock()
+	delete(g.c.members, m)
 }
 
-// Commit commits the next offset to read in a partition that a running Batches of this Group owns, and
-// waits until it is as durable as the topic. The offset may be lower than an earlier commit. Call it from
-// GroupHooks.Revoking to make a final commit.
+// findMember returns a running member that matches, or nil. matches is called with mu held.
+func (c *Client) findMember(matches func(*group.Member, *Group) bool) *group.Member {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for m, g := range c.members {
+		if matches(m, g) {
+			return m
+		}
+	}
+	return nil
+}
+
+// Commit commits the next offset to read in a partition that a member of this Group owns, and waits until
+// it is as durable as the topic. The offset may be lower than an earlier commit. In GroupHooks.Assigned it
+// also sets where reading starts, and in GroupHooks.Revoking it makes a final commit.
 //
 // It uses the epoch of the partition's current batch, or the current epoch if the loop holds no such
 // batch. It can therefore undo a seek that happened after the records were read. To commit records of a
@@ -124,15 +131,7 @@ func (g *Group) remove(m *group.Member) {
 //
 // A failure is a *CommitError.
 func (g *Group) Commit(ctx context.Context, topic string, partition uint32, offset uint64) error {
-	g.mu.Lock()
-	var owner *group.Member
-	for m := range g.members {
-		if m.Owns(topic, partition) {
-			owner = m
-			break
-		}
-	}
-	g.mu.Unlock()
+	owner := g.c.findMember(func(m *group.Member, of *Group) bool { return of == g && m.Owns(topic, partition) })
 	if owner == nil {
 		return &CommitError{Topic: topic, Partition: partition, Offset: offset, Err: ErrFenced}
 	}

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -91,6 +93,43 @@ func (c *Client) SeekGroup(ctx context.Context, name, topic string, to []protoco
 	if err := checkGroup(name, topic); err != nil {
 		return nil, err
 	}
+	announcer := func(partition uint32) *group.Member {
+		return c.findMember(func(m *group.Member, _ *Group) bool { return m.Announces(name, topic, partition) })
+	}
+	inAssigned := slices.ContainsFunc(to, func(it protocol.OffsetsItem) bool { return announcer(it.Partition) != nil })
+	if preview || !inAssigned {
+		return c.seekGroup(ctx, name, topic, to, preview)
+	}
+	// A seek takes the partition away, so one in the hook Assigned would cause the next call of that hook, for ever.
+	// The member has read nothing yet, so its own commit has the same effect.
+	moves, err := c.seekGroup(ctx, name, topic, to, true)
+	if err != nil {
+		return nil, err
+	}
+	var others []protocol.OffsetsItem
+	for _, it := range moves {
+		moved := false
+		if m := announcer(it.Partition); m != nil {
+			if moved, err = m.StartAt(ctx, topic, it.Partition, it.After); err != nil {
+				return nil, err
+			}
+		}
+		if !moved {
+			others = append(others, protocol.OffsetsItem{Partition: it.Partition, Position: protocol.At(it.After)})
+		}
+	}
+	if len(others) > 0 {
+		if _, err := c.seekGroup(ctx, name, topic, others, false); err != nil {
+			return nil, err
+		}
+	}
+	return moves, nil
+}
+
+// seekGroup sends SEEK.
+func (c *Client) seekGroup(
+	ctx context.Context, name, topic string, to []protocol.OffsetsItem, preview bool,
+) ([]protocol.SeekItem, error) {
 	m := protocol.Seek{Group: name, Items: to}
 	if preview {
 		m.Flags = protocol.SeekPreview

@@ -32,7 +32,7 @@ func TestGroupHookCommitSurvivesAReconnect(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, <-said, "of Assigned, before the first record")
 			committed(t, c, 3)
-			require.Zero(t, batch.First())
+			require.EqualValues(t, 3, batch.First())
 			break
 		}
 		require.NoError(t, <-said, "of Revoking, before the loop is over")

@@ -15,11 +15,12 @@ import (
 type GroupOption func(*group.Config) error
 
 // GroupHooks report changes to a member's partitions. They are called one at a time and in order, on a
-// goroutine of the member with no lock held. Reading, handovers and the end of Batches wait for them;
+// goroutine of the member with no lock held. Reading, handovers and the member's end wait for them;
 // heartbeats and reconnects do not. They may commit; while the member is leaving, a commit ends after
 // RequestTimeout at the latest. Nil functions are skipped.
 type GroupHooks struct {
-	// Assigned is called before the first record of the partitions.
+	// Assigned is called before the first record of the partitions. A Group.Commit, or a SeekGroup
+	// on the same Client, sets where they start.
 	Assigned func(topic string, partitions []uint32)
 
 	// Revoking is called before partitions are released, also when the member leaves. Their batches are
@@ -113,9 +114,9 @@ func SessionTimeout(d time.Duration) GroupOption {
 	}
 }
 
-// MaxHold sets how long the loop may hold a batch without taking a record or asking for the next batch.
-// The default is 5 min, and 0 means no limit. After that the member leaves at its next heartbeat: others
-// continue from the committed offsets, its commits return ErrFenced, and the loop gets ErrStuck.
+// MaxHold sets how long the loop may hold a batch without taking a record or asking for the next batch,
+// or a call of Work may take. The default is 5 min, and 0 means no limit. After that the member leaves:
+// others continue from the committed offsets, its commits return ErrFenced, and it ends with ErrStuck.
 func MaxHold(d time.Duration) GroupOption {
 	return func(c *group.Config) error {
 		c.Hold = d

@@ -9,8 +9,8 @@ import (
 
 // Record is a message that was read from a topic.
 //
-// A record of a group, with its bytes, is valid until the loop asks for the next batch. One from Read is valid
-// until the loop has read another 1,000 records or 1 MiB. Use Clone to keep it longer.
+// A record of a group, with its bytes, is valid until the handler returns or the loop asks for the next batch.
+// One from Read is valid until the loop has read another 1,000 records or 1 MiB. Clone keeps it longer.
 type Record struct {
 	Topic     string
 	Partition uint32

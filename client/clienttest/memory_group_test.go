@@ -110,3 +110,26 @@ func TestMembersShareAGroupOfTheMemory(t *testing.T) {
 		require.Positive(t, s.all[fmt.Sprint(i)], "message %d", i)
 	}
 }
+
+func TestMemoryRunsAGroupHandler(t *testing.T) {
+	m, c := startMemory(t, clienttest.MemoryOptions{})
+	publish(t, c, 10)
+	load := func(context.Context, string, uint32, string) (uint64, error) { return 4, nil }
+	g, err := c.JoinGroup("g", []string{"t"}, client.ResumeFrom(load))
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	values := ""
+	require.NoError(t, g.Work(ctx, func(_ context.Context, records []*client.Record) error {
+		for _, r := range records {
+			values += string(r.Value)
+		}
+		if records[len(records)-1].Offset == 9 {
+			stop()
+		}
+		return nil
+	}))
+	require.Equal(t, "456789", values)
+	committed, _ := m.Committed("g", "t", 0)
+	require.EqualValues(t, 10, committed)
+}

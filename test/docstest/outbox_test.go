@@ -95,7 +95,7 @@ func TestManualOutbox(t *testing.T) {
 		t.Run(versions, func(t *testing.T) {
 			t.Parallel()
 			python := system.Tool(t, absolutePath(t, "bin/tools/"+environment+"/bin/python3"))
-			s := newShop(t)
+			s := newShop(t, outboxGuide)
 			s.shell(s.block("bash setup"))
 			s.shell("millrace topics create audit; millrace topics create tasks.default")
 			goProgram := s.buildGo(outboxData + versions)
@@ -134,8 +134,8 @@ type shop struct {
 	sold, invoiced []string // the IDs of the orders that were placed with an event, and with a task
 }
 
-func newShop(t *testing.T) *shop {
-	s := &shop{T: t, page: documents(t)[outboxGuide], dir: t.TempDir()}
+func newShop(t *testing.T, guide string) *shop {
+	s := &shop{T: t, page: documents(t)[guide], dir: t.TempDir()}
 	build(t, filepath.Join(s.dir, "bin", "millrace"))
 	require.NoError(t, os.Symlink(system.Gateway(t), filepath.Join(s.dir, "bin", "millrace-gateway")))
 	at := startBroker(t, s.dir, "--api", "127.0.0.1:0")
@@ -199,7 +199,12 @@ func (s *shop) buildGo(module string) string {
 		block := strings.Replace(s.block("go "+library), "placeOrder", library+"Order", 1)
 		program = strings.Replace(program, "// go "+library+"\n", block, 1)
 	}
-	binary := filepath.Join(s.dir, "publisher")
+	return s.compile(module, program)
+}
+
+// compile builds a Go program with the libraries of a module.
+func (s *shop) compile(module, program string) string {
+	binary := filepath.Join(s.dir, "program")
 	require.NoError(s, os.WriteFile(binary+".go", []byte(program), 0o600))
 	compile := exec.Command("go", "-C", absolutePath(s.T, module), "build", "-o", binary, binary+".go")
 	report, err := compile.CombinedOutput()

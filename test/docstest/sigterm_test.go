@@ -183,7 +183,7 @@ func TestGoProgramsOfTheGuidesStopAtSIGTERM(t *testing.T) {
 	})
 	t.Run("group", func(t *testing.T) {
 		s, handled := runToEnd(t, "payments", asService(guide[1]))
-		require.EqualValues(t, 1, handled)
+		require.Positive(t, handled)
 		require.Equal(t, handled, s.committed(t, "payments"))
 	})
 	t.Run("transaction", func(t *testing.T) {

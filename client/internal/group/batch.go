@@ -236,7 +236,7 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 			return nil, err
 		}
 		if b == nil {
-			m.awaitAvailable(ctx, cmp.Or(wait, loadWait))
+			m.awaitAvailable(ctx, sooner(wait, loadWait))
 			continue
 		}
 		if err := m.beginBatch(b); err != nil {

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"context"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -75,6 +76,35 @@ func (m *Member) afterHook(list []*claim) {
 			c.phase = settling
 		}
 	}
+}
+
+// Announces reports whether the member is in that group and owns a partition whose Assigned hook has not returned.
+func (m *Member) Announces(group, topic string, partition uint32) bool {
+	return m.cfg.Group == group && m.unannounced(topic, partition) != nil
+}
+
+func (m *Member) unannounced(topic string, partition uint32) *claim {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if c := m.claims[topicPartition{topic, partition}]; c != nil && !c.announced {
+		return c
+	}
+	return nil
+}
+
+// StartAt commits an offset in a partition whose Assigned hook has not returned, so that reading starts there. moved is
+// false if it is too late for that.
+//
+// Errors: *CommitError.
+func (m *Member) StartAt(ctx context.Context, topic string, partition uint32, offset uint64) (moved bool, err error) {
+	c := m.unannounced(topic, partition)
+	if c == nil {
+		return false, nil
+	}
+	if err := c.commit(ctx, offset); err != nil {
+		return false, err
+	}
+	return m.unannounced(topic, partition) == c, nil
 }
 
 // reportLosses queues the Lost hook for the claims in m.losses.
