@@ -35,7 +35,7 @@ type GroupHooks struct {
 // newGroupConfig applies the options to the defaults. It returns all invalid names and options together, so that a
 // program sees every mistake at once.
 func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Config, error) {
-	c := group.Config{Group: name, From: protocol.Start, Patient: true, Credit: 4 << 20, Hold: 5 * time.Minute}
+	c := group.Config{Group: name, From: protocol.Start, Patient: true, Credit: 8 << 20, Hold: 5 * time.Minute}
 	c.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
 	errs := []error{checkGroup(name, c.Topics...)}
 	if n := len(c.Topics); n == 0 || n > protocol.MaxGroupTopics {
@@ -68,7 +68,7 @@ func InitialPosition(pos protocol.Position) GroupOption {
 // committed; 0 is the start. key is unique to the group and partition, and changes if the topic is created
 // again. load is called for each assigned partition and after each failed call of Work, and is retried
 // if it fails. Store the offsets of GroupCallOf with your results; see docs/applications/groups.md.
-func ResumeFrom(load func(ctx context.Context, topic string, partition uint32, key string) (uint64, error)) GroupOption {
+func ResumeFrom(load func(ctx context.Context, topic string, part uint32, key string) (uint64, error)) GroupOption {
 	return func(c *group.Config) error {
 		c.Load = load
 		if load == nil {
@@ -152,7 +152,7 @@ func ManualCommit() GroupOption {
 }
 
 // GroupCredit sets how many bytes the broker may send ahead of the loop, from 64 KiB to 1 GiB; the default
-// is 4 MiB. The member's partitions share it, with at least 64 KiB each. A single larger frame is still
+// is 8 MiB. The member's partitions share it, with at least 64 KiB each. A single larger frame is still
 // delivered.
 func GroupCredit(n int) GroupOption {
 	return func(c *group.Config) error {

@@ -87,7 +87,8 @@ func (w *groupWork) requireHandled(t *testing.T, ends ...uint64) {
 func acceptRecords(context.Context, []*client.Record) error { return nil }
 
 func hasRecord(records []*client.Record, partition uint32, offset uint64) bool {
-	return slices.ContainsFunc(records, func(r *client.Record) bool { return r.Partition == partition && r.Offset == offset })
+	matches := func(r *client.Record) bool { return r.Partition == partition && r.Offset == offset }
+	return slices.ContainsFunc(records, matches)
 }
 
 // loggedClient returns a client of a new broker with topic t, and its log.
@@ -103,7 +104,8 @@ func sendSingly(t *testing.T, c *client.Client, partitions uint32, n int) {
 	p := producer(t, c)
 	for range n {
 		for partition := range partitions {
-			_, err := p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(partition), Value: []byte("v")})
+			m := client.Message{Topic: "t", Partition: client.Partition(partition), Value: []byte("v")}
+			_, err := p.Send(t.Context(), m)
 			require.NoError(t, err)
 			testenv.Sleep(time.Millisecond)
 		}
@@ -207,6 +209,25 @@ func TestGroupWorkBoundsACall(t *testing.T) {
 	})
 }
 
+func TestGroupWorkReadsAheadDuringAFullCall(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		p := producer(t, c)
+		for range 400 {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Value: make([]byte, 64<<10)}, nil))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		w := startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		testenv.Sleep(time.Minute)
+		w.requireHandled(t, 400)
+		calls := w.takeCalls()
+		require.Greater(t, slices.Min(calls[1:len(calls)-1]), 32, calls)
+	})
+}
+
 func TestGroupWorkIsolatesAFailingRecord(t *testing.T) {
 	for name, failure := range map[string]func() error{
 		"error":   func() error { return errDatabaseDown },
@@ -300,14 +321,14 @@ func TestGroupWorkReleasesAHeldUpPartition(t *testing.T) {
 }
 
 func TestGroupWorkEndsTheHandlersContext(t *testing.T) {
-	begin := func(t *testing.T, work time.Duration, opts ...client.GroupOption) (*client.Client, *groupWork, chan error) {
+	begin := func(t *testing.T, d time.Duration, opts ...client.GroupOption) (*client.Client, *groupWork, chan error) {
 		c, _ := loggedClient(t, 1)
 		share(t, c, 1, 1)
 		causes := make(chan error, 2)
 		w := startGroupWork(t, joinGroup(t, c, opts...), func(ctx context.Context, _ []*client.Record) error {
 			select {
 			case <-ctx.Done():
-			case <-time.After(work):
+			case <-time.After(d):
 			}
 			causes <- context.Cause(ctx)
 			return ctx.Err()
@@ -513,7 +534,8 @@ func TestGroupStartsWhereItsAssignedHookSays(t *testing.T) {
 				case way == "commit":
 					err = g.Commit(t.Context(), "t", 0, 40)
 				case way == "seek":
-					_, err = c.SeekGroup(t.Context(), "g", "t", []protocol.OffsetsItem{{Position: protocol.At(40)}}, false)
+					to := []protocol.OffsetsItem{{Position: protocol.At(40)}}
+					_, err = c.SeekGroup(t.Context(), "g", "t", to, false)
 				}
 				results = append(results, err)
 			}

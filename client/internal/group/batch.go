@@ -188,7 +188,8 @@ func (b *Batch) remainder(offset uint64) *Batch {
 		}
 		usedBytes += int64(len(p.piece.Data))
 	}
-	r := &Batch{claim: b.claim, parts: b.parts[used:], sub: b.sub, size: b.size - usedBytes, first: offset, limit: b.limit}
+	r := &Batch{claim: b.claim, sub: b.sub, first: offset, limit: b.limit}
+	r.parts, r.size = b.parts[used:], b.size-usedBytes
 	r.end.Store(b.end.Load() + b.spare)
 	if r.beginsWith(b.plain) { // it keeps only that frame, so that the buffer does not grow with each remainder
 		r.buffer = append(b.buffer[:0], b.plain...)
@@ -597,10 +598,11 @@ func (m *Member) free(b *Batch) {
 	c.unread -= b.size
 	m.resume(c)
 	grant, sub := int64(0), c.sub
-	// Credit is returned in portions of at least half the window, to save frames.
+	// Credit is returned in portions of at least a quarter of the window, to save frames. A full call of Work frees
+	// about half, and the broker must refill that during the next call.
 	if sub != 0 && c.phase == held {
 		window := m.window()
-		if grant = window - c.unread - c.credit; grant < window/2 {
+		if grant = window - c.unread - c.credit; grant < window/4 {
 			grant = 0
 		}
 		c.credit += grant

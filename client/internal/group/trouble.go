@@ -13,9 +13,9 @@ import (
 
 // This file decides what Work does after a call. An error does not say whether one record is bad or the handler's
 // database is down, so one rule serves both. The records of the failed call become suspects. Each claim repeats its
-// suspects in calls of its own, and each failure there leaves only that call's records as suspects, and halves the next.
-// Failures in a row slow all such calls down, and any success ends the pause. After an outage, a claim thus needs at
-// most two calls before it shares full calls again.
+// suspects in calls of its own, and each failure there leaves only that call's records as suspects, and halves the
+// next. Failures in a row slow all such calls down, and any success ends the pause. After an outage, a claim thus needs
+// at most two calls before it shares full calls again.
 
 // The ranges of the pauses.
 const (

@@ -356,8 +356,8 @@ func (w *worker) endCall() {
 	w.shares, w.records, w.bytes, w.buffer = w.shares[:0], 0, 0, w.buffer[:0]
 }
 
-// settle queues a commit of the handled records of a batch of Work, keeps the others as its claim's remainder, and frees
-// it. The caller calls send afterwards.
+// settle queues a commit of the handled records of a batch of Work, keeps the others as its claim's remainder, and
+// frees it. The caller calls send afterwards.
 func (m *Member) settle(b *Batch) {
 	c, end := b.claim, b.End()
 	m.mu.Lock()
