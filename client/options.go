@@ -424,6 +424,10 @@ func newReadConfig(topic string, opts []ReadOption) (*reader.Config, error) {
 	for _, o := range opts {
 		errs = append(errs, o(c))
 	}
+	if c.Bounded && c.CaughtUp != nil {
+		errs = append(errs, &protocol.Error{Code: protocol.BadRequest,
+			Detail: "OnCaughtUp cannot be used with Until, which ends the loop instead of following the topic"})
+	}
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
@@ -446,6 +450,15 @@ func From(pos protocol.Position) ReadOption {
 func Until(pos protocol.Position) ReadOption {
 	return func(c *reader.Config) error {
 		c.To, c.Bounded = pos, true
+		return nil
+	}
+}
+
+// OnCaughtUp calls f once, between two iterations, when the loop has had all records that the topic held at its start.
+// The loop then follows the topic. It cannot be used with Until.
+func OnCaughtUp(f func()) ReadOption {
+	return func(c *reader.Config) error {
+		c.CaughtUp = f
 		return nil
 	}
 }

@@ -34,6 +34,13 @@ type Config struct {
 	History     bool   // include the archive
 	QueueOnly   bool   // include the messages that are meant for one queue
 	Follower    bool   // read from the replicas on the connected node
+
+	// CaughtUp is called when all partitions have been read to the end that they had at the start. It excludes Bounded.
+	CaughtUp func()
+
+	// Stale is for a reader that keeps a copy of the topic, and needs CaughtUp. It is called when reading is interrupted,
+	// and CaughtUp is then called again. The read fails with ErrOvertaken if it may have missed a tombstone.
+	Stale func(cause error)
 }
 
 // Records iterates over records; see client.Client.Read. It yields values of type R, and decodes into the
@@ -139,7 +146,11 @@ type part struct {
 	damage  wire.Damage
 	done    bool
 
-	resubscribe func() // subscribes again on the same connection; nil = no other partition shares that
+	phase phase
+	round round
+
+	resubscribe func() // subscribes again on the same connection
+	shares      bool   // other partitions are read at the same time
 	backoff     wire.Backoff
 	failedAt    uint64    // next, when it was last suspended
 	resumeAt    time.Time // while it is suspended
@@ -165,6 +176,7 @@ type reader struct {
 	subs    map[uint32]*part // by subscription id on the current connection
 	read    uint64           // number of records read
 	backoff wire.Backoff
+	current bool // Config.CaughtUp was called, and Config.Stale was not called since
 
 	suspended []*part // the partitions that cannot be read now, while the others go on
 
@@ -228,7 +240,11 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 		if r.pos == len(pc.Data) {
 			over := pc.Last && pc.Flags&protocol.DeliverDone != 0
 			r.finish(pc, p)
-			p.done = p.done || over
+			if r.cfg.CaughtUp == nil {
+				p.done = p.done || over
+			} else if over {
+				p.round.delivered = true
+			}
 			continue
 		}
 		size, bad := pc.Check(r.pos)
@@ -275,11 +291,16 @@ func (r *reader) handleDamage(p *part, pc *wire.Piece, cause error) error {
 
 // checkGap reports the records that are missing before the intact frame f as damage, unless the broker has announced
 // gaps from compaction and no damaged frame was skipped.
+//
+// Errors: *wire.CorruptError; ErrOvertaken.
 func (r *reader) checkGap(p *part, pc *wire.Piece, f protocol.Frame) error {
 	skippedDamage := p.damage.Passed()
 	base, _ := f.Span()
 	missing := base > p.next && p.next < p.stop
 	compacted := skippedDamage == nil && pc.Flags&protocol.DeliverGaps != 0
+	if compacted && r.cfg.CaughtUp != nil {
+		return r.checkCompaction(p, pc, f)
+	}
 	if !missing || compacted {
 		return nil
 	}

@@ -47,6 +47,7 @@ func (r *reader) fetchPieces() error {
 			}
 			continue
 		}
+		r.advanceRounds()
 		pieces, err := r.inbox.Take(r.pieces)
 		if err != nil {
 			r.dropAndWait(err)
@@ -166,6 +167,7 @@ func (r *reader) retryUnless(final bool, err error) error {
 // dropAndWait drops the connection, which failed with err, and waits before the next attempt.
 func (r *reader) dropAndWait(err error) {
 	r.disconnect()
+	r.fallBehind(err) // the cause, also of a failure to connect
 	d := r.backoff.Next()
 	r.peer.Report(err, d)
 	r.peer.Pause(r.ctx, d)
@@ -193,6 +195,7 @@ func (r *reader) disconnect() {
 	if r.conn == nil {
 		return
 	}
+	r.fallBehind(wire.ErrDisconnected, r.parts...)
 	r.peer.EndStream(r.conn)
 	r.conn, r.inbox, r.suspended = nil, nil, nil
 	r.pieces, r.at, r.pos = nil, 0, 0
@@ -231,10 +234,10 @@ func (r *reader) subscribe() error {
 	reading := false
 	for i, p := range active {
 		r.subscribeAfter(p, calls[i], len(active), func() {
-			if reading { // a late or resumed partition, for which the loop below has already run
-				r.giveCredit(p, uint32(p.window))
-			} else {
+			if !reading {
 				subscribed = append(subscribed, p)
+			} else if p.shares { // a late or resumed partition, for which the loop below has already run
+				r.giveCredit(p, uint32(p.window))
 			}
 		})
 	}
@@ -271,23 +274,25 @@ func (r *reader) subscribeAfter(p *part, open *wire.Call, sharers int, done func
 		}
 		p.handle = opened.Handle
 		accept := func(reply protocol.SubscribeReply) error {
+			if r.readsInRound(p) { // the stop is that of the round, not of the read
+				p.round.accepted, p.round.stop = true, reply.Stop
+				reply.Stop = protocol.NoStop
+			}
 			if !p.started { // the first response fixes the start and stop offsets
 				p.started, p.next, p.stop = true, reply.Start, reply.Stop
 			}
 			done()
 			return nil
 		}
-		subscribe := func() {
+		p.shares, p.backoff = sharers > 1, r.peer.NewBackoff()
+		p.resubscribe = func() {
+			p.round = round{}
 			r.ifSameLog(p, opened.Epoch, func() {
 				p.epoch = opened.Epoch
 				r.afterSubscribe(p, r.startSubscribe(p, sharers), accept)
 			})
 		}
-		p.resubscribe, p.backoff = nil, r.peer.NewBackoff()
-		if sharers > 1 {
-			p.resubscribe = subscribe
-		}
-		subscribe()
+		p.resubscribe()
 		return nil
 	})
 }
@@ -356,6 +361,9 @@ func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 	m := protocol.Subscribe{Subscription: p.sub, From: p.from, HasTo: r.cfg.Bounded, To: r.cfg.To}
 	if sharers == 1 {
 		m.Credit = p.window
+	}
+	if r.readsInRound(p) {
+		m.HasTo, m.To = true, protocol.End
 	}
 	if r.cfg.History {
 		m.Flags |= protocol.SubscribeHistory

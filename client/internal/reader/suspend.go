@@ -11,7 +11,7 @@ import (
 // suspend makes a partition subscribe again after a backoff, because it has failed with err. It reports false, and does
 // nothing, if no other partition could go on meanwhile.
 func (r *reader) suspend(p *part, err error) bool {
-	if p.resubscribe == nil || p.startMoves() {
+	if !p.shares || p.startMoves() {
 		return false
 	}
 	if p.next != p.failedAt {
@@ -22,6 +22,7 @@ func (r *reader) suspend(p *part, err error) bool {
 		"retry_in", pause)
 	p.failedAt, p.resumeAt = p.next, time.Now().Add(pause)
 	delete(r.subs, p.sub)
+	r.fallBehind(err, p)
 	r.suspended = append(r.suspended, p)
 	return true
 }
