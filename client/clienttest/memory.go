@@ -34,6 +34,7 @@ type Memory struct {
 	leases uint64                  // guarded by mu: the ID of the last lease
 	groups map[string]*memoryGroup // guarded by mu
 	joins  uint64                  // guarded by mu: memberships so far
+	clock  uint64                  // guarded by mu: the last append time; it only counts, to order a table's records
 	closed bool
 }
 
@@ -53,6 +54,7 @@ type memoryPart struct {
 	end       uint64
 	queues    map[string]*memoryQueue
 	producers dedupe.Table
+	deleted   bool // with its topic
 }
 
 func newMemoryPart() *memoryPart {
@@ -367,7 +369,7 @@ func (c *memoryConn) subscribe(h *protocol.Header, args []byte) (Message, func()
 	if err := m.Decode(args); err != nil {
 		return nil, nil, err
 	}
-	return c.follow(h, &m, &memorySub{})
+	return c.follow(h, &m, &memorySub{correlation: h.Correlation()})
 }
 
 // follow starts a stream subscription s at the position that m asks for. The function that it returns begins the
@@ -425,8 +427,13 @@ func (c *memoryConn) pump(id uint32, s *memorySub) {
 			base, _ := s.part.frames[s.next].Span()
 			done = base >= s.stop
 		}
+		lostTopic := s.part.deleted && s.group == nil
 		c.m.mu.Unlock()
 		if over {
+			return
+		}
+		if lostTopic {
+			c.endDeleted(s)
 			return
 		}
 		if done {
@@ -444,4 +451,12 @@ func (c *memoryConn) pump(id uint32, s *memorySub) {
 			return
 		}
 	}
+}
+
+// endDeleted tells a reader that its topic was deleted.
+func (c *memoryConn) endDeleted(s *memorySub) {
+	payload := (&protocol.Error{Code: protocol.UnknownTopic, Detail: "the topic was deleted"}).AppendTo(nil)
+	var h protocol.Header
+	h.PutResponse(protocol.OpSubscribe, protocol.UnknownTopic, 0, s.correlation, 0, len(payload))
+	_ = c.write(h[:], payload) // serve notices a lost connection
 }

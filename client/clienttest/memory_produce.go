@@ -105,7 +105,8 @@ func (m *Memory) store(p *memoryPart, frames []byte) {
 		records := f.Header().RecordCount()
 		if !m.o.Discard {
 			stored := slices.Clone(f)
-			stamp := protocol.Stamp{Timestamp: 1, Offset: p.end, Index: uint64(len(p.frames) + 1), Term: 1}
+			m.clock++
+			stamp := protocol.Stamp{Timestamp: m.clock, Offset: p.end, Index: uint64(len(p.frames) + 1), Term: 1}
 			stamp.Apply(stored)
 			p.frames = append(p.frames, stored)
 		}

@@ -27,9 +27,7 @@ func (m *Memory) topicRequest(op protocol.Opcode, name string, args []byte) (Mes
 	case protocol.OpTopicDescribe:
 		return m.info(name)
 	case protocol.OpTopicDelete:
-		_, err := m.obtain(name, false, 0)
-		delete(m.topics, name)
-		return nil, err
+		return nil, m.remove(name)
 	case protocol.OpTopicList:
 		return m.list(args)
 	case protocol.OpOffsets:
@@ -48,6 +46,20 @@ func (m *Memory) info(name string) (Message, error) {
 		info.Partitions = append(info.Partitions, protocol.PartitionInfo{End: p.end, Durable: p.end, Segments: 1})
 	}
 	return info, nil
+}
+
+// remove deletes a topic, which ends its readers.
+func (m *Memory) remove(name string) error {
+	t, err := m.obtain(name, false, 0)
+	if err != nil {
+		return err
+	}
+	for _, p := range t.parts {
+		p.deleted = true
+	}
+	delete(m.topics, name)
+	m.wake()
+	return nil
 }
 
 // alter raises the number of partitions.

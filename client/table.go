@@ -1,0 +1,246 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/internal/reader"
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// lastingFaultPause is the time between a table's loads while a fault needs an operator.
+const lastingFaultPause = 30 * time.Second
+
+// Table holds the latest value of each key of a topic in memory, and follows the topic until it or its client is
+// closed. It is safe for concurrent use. Its values stay valid, and are shared, so do not modify them.
+type Table[T any] struct {
+	// immutable
+	c      *Client
+	topic  string
+	decode func(*Record) (T, error) // nil = T is []byte, and holds the value as it is
+	stop   context.CancelFunc
+	loaded chan struct{} // closed when rows is first set
+	ended  chan struct{} // closed when follow has returned
+
+	// guarded by mu; only follow writes them, so it reads them without the lock
+	mu         sync.RWMutex
+	rows       *tableRows[T]
+	staleSince time.Time
+	staleCause error // nil = the table is current
+}
+
+// Table loads a compacted topic into memory, and returns once it has caught up. ctx limits only that wait: the table
+// then follows the topic until Close. [Codec.Table] also decodes the values.
+//
+// Errors: those of Read, such as protocol.UnknownTopic and protocol.Denied.
+func (c *Client) Table(ctx context.Context, topic string) (*Table[[]byte], error) {
+	return openTable[[]byte](ctx, c, topic, nil)
+}
+
+func openTable[T any](ctx context.Context, c *Client, topic string, decode func(*Record) (T, error)) (*Table[T], error) {
+	life, stop := context.WithCancel(context.WithoutCancel(ctx))
+	t := &Table[T]{c: c, topic: topic, decode: decode, stop: stop}
+	t.loaded, t.ended = make(chan struct{}), make(chan struct{})
+	go t.follow(life)
+	select {
+	case <-t.loaded:
+		return t, nil
+	case <-t.ended:
+		stop()
+		return nil, t.staleCause
+	case <-ctx.Done():
+		_, cause := t.Stale()
+		t.Close()
+		return nil, errors.Join(fmt.Errorf("client: table %s has not caught up: %w", topic, ctx.Err()), cause)
+	}
+}
+
+// Get returns the value of a key, and whether there is one.
+func (t *Table[T]) Get(key string) (value T, ok bool) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if row := t.rows.find(key); row != nil {
+		return row.value, row.present
+	}
+	return value, false
+}
+
+// Len returns the number of keys that have a value.
+func (t *Table[T]) Len() int {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.rows.present
+}
+
+// All yields each key once with its value, in no particular order. It may miss changes that arrive meanwhile, and does
+// not delay them.
+func (t *Table[T]) All() iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		t.mu.RLock()
+		rows, count := t.rows, t.rows.count
+		t.mu.RUnlock()
+		for i := range count {
+			t.mu.RLock()
+			row := *rows.at(i)
+			t.mu.RUnlock()
+			if row.present && !yield(row.key, row.value) {
+				return
+			}
+		}
+	}
+}
+
+// Stale returns for how long the table has not been following its topic, and why. The error is nil while it follows. A
+// stale table keeps its contents, and recovers by itself unless the error is ErrClosed.
+func (t *Table[T]) Stale() (time.Duration, error) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if t.staleCause == nil {
+		return 0, nil
+	}
+	return time.Since(t.staleSince), t.staleCause
+}
+
+// Undecodable returns the keys that are missing because their latest value could not be decoded, with the reasons.
+func (t *Table[T]) Undecodable() map[string]error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return maps.Clone(t.rows.undecodable)
+}
+
+// Close stops following the topic. The contents remain readable.
+func (t *Table[T]) Close() {
+	t.stop()
+	<-t.ended
+}
+
+// follow is the table's goroutine. Whenever a read cannot continue, it loads the topic again from its start.
+func (t *Table[T]) follow(ctx context.Context) {
+	defer close(t.ended)
+	peer := t.c.peer
+	backoff := peer.NewBackoff()
+	logged := false
+	for {
+		caughtUp, err := t.read(ctx)
+		if ctx.Err() != nil || peer.Life.Err() != nil {
+			t.markStale(ErrClosed)
+			return
+		}
+		t.markStale(err)
+		if t.rows == nil && !lostPosition(err) {
+			return
+		}
+		if caughtUp {
+			backoff.Reset()
+			logged = false
+		}
+		if !logged && !lostPosition(err) {
+			queue.VisibleLog(peer).Warn("millrace: a table is stale until it can read its topic", "topic", t.topic, "err", err)
+			logged = true
+		}
+		pause := backoff.Next()
+		if wire.IsPermanent(err) || errors.Is(err, protocol.Corrupt) {
+			pause = lastingFaultPause
+		}
+		peer.Pause(ctx, pause)
+	}
+}
+
+// lostPosition reports whether a read has failed only because it cannot continue where it was.
+func lostPosition(err error) bool {
+	return errors.Is(err, reader.ErrOvertaken) ||
+		errors.Is(err, protocol.OffsetOutOfRange) ||
+		errors.Is(err, protocol.LostSuffix)
+}
+
+// read fills new rows from the start of the topic, and applies later records to them until it fails. The rows replace
+// the table's once they have caught up, and need no lock before that.
+func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
+	rows := newTableRows[T]()
+	watch := func(cfg *reader.Config) error {
+		cfg.Stale = t.markStale
+		cfg.CaughtUp = func() {
+			if !caughtUp {
+				t.logUndecodable(len(rows.undecodable))
+			}
+			caughtUp = true
+			rows = rows.swept(true)
+			t.install(rows, nil)
+		}
+		return nil
+	}
+	for rec, err := range t.c.Read(ctx, t.topic, watch) {
+		if err != nil {
+			return caughtUp, err
+		}
+		if rec.Key == nil {
+			continue
+		}
+		change := t.changeOf(rec, rows)
+		if !caughtUp {
+			rows.apply(rec, change)
+			rows = rows.swept(false)
+			continue
+		}
+		allDecoded := len(rows.undecodable) == 0
+		t.mu.Lock()
+		rows.apply(rec, change)
+		t.mu.Unlock()
+		if allDecoded {
+			t.logUndecodable(len(rows.undecodable))
+		}
+		if rows = rows.swept(t.staleCause == nil); rows != t.rows {
+			t.install(rows, t.staleCause)
+		}
+	}
+	return caughtUp, ErrClosed // only a read with an end stops without an error
+}
+
+// changeOf returns what a record makes of its key.
+func (t *Table[T]) changeOf(rec *Record, rows *tableRows[T]) (change rowChange[T]) {
+	switch {
+	case rec.Value == nil:
+	case t.decode == nil:
+		change.present = true
+		change.held = rows.hold(&change.value, rec.Value)
+	default:
+		change.value, change.err = t.decode(rec)
+		change.present = change.err == nil
+	}
+	return change
+}
+
+// install gives the rows to the table's readers. staleCause is nil if they are current.
+func (t *Table[T]) install(rows *tableRows[T], staleCause error) {
+	first := t.rows == nil
+	t.mu.Lock()
+	t.rows, t.staleCause = rows, staleCause
+	t.mu.Unlock()
+	if first {
+		close(t.loaded)
+	}
+}
+
+func (t *Table[T]) markStale(cause error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.staleCause == nil {
+		t.staleSince = time.Now()
+	}
+	t.staleCause = cause
+}
+
+// logUndecodable leaves out the keys and the reasons, which may quote the values.
+func (t *Table[T]) logUndecodable(keys int) {
+	if keys > 0 {
+		queue.VisibleLog(t.c.peer).Error("millrace: a table lacks keys whose values it cannot decode; see Table.Undecodable",
+			"topic", t.topic, "keys", keys)
+	}
+}

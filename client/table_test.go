@@ -1,0 +1,463 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+)
+
+var compactedTopic = client.TopicCleanup(protocol.CleanupCompact)
+
+// keyedTopic is the topic t, and a client that changes it.
+type keyedTopic struct {
+	t *testing.T
+	c *client.Client
+	p *client.Producer
+}
+
+func newKeyedTopic(t *testing.T, c *client.Client, opts ...client.TopicOption) *keyedTopic {
+	t.Helper()
+	k := &keyedTopic{t, c, producer(t, c)}
+	k.ensure(opts...)
+	return k
+}
+
+func (k *keyedTopic) ensure(opts ...client.TopicOption) {
+	k.t.Helper()
+	_, err := k.c.EnsureTopic(within(k.t), "t", opts...)
+	require.NoError(k.t, err)
+}
+
+func (k *keyedTopic) send(m client.Message) {
+	k.t.Helper()
+	m.Topic = "t"
+	_, err := k.p.Send(within(k.t), m)
+	require.NoError(k.t, err)
+}
+
+func (k *keyedTopic) put(key, value string) {
+	k.t.Helper()
+	k.send(client.Message{Key: []byte(key), Value: []byte(value)})
+}
+
+func (k *keyedTopic) remove(key string) {
+	k.t.Helper()
+	k.send(client.Message{Key: []byte(key)})
+}
+
+func (k *keyedTopic) compact() {
+	k.t.Helper()
+	started, err := k.c.CompactTopic(within(k.t), "t", protocol.AllPartitions)
+	require.NoError(k.t, err)
+	_, err = k.c.AwaitCompaction(within(k.t), "t", started, nil)
+	require.NoError(k.t, err)
+}
+
+// begin leaves a transaction with one message open.
+func (k *keyedTopic) begin() *client.Transaction {
+	k.t.Helper()
+	p, err := k.c.NewTransactionalProducer(within(k.t), "editor")
+	require.NoError(k.t, err)
+	tx, err := p.Begin(within(k.t))
+	require.NoError(k.t, err)
+	k.t.Cleanup(func() { _ = p.Close(context.Background()) }) // the transaction may still be open
+	_, err = tx.Send(within(k.t), client.Message{Topic: "t", Key: []byte("a"), Value: []byte("uncommitted")})
+	require.NoError(k.t, err)
+	return tx
+}
+
+func tableOf(t *testing.T, c *client.Client) *client.Table[[]byte] {
+	t.Helper()
+	table, err := c.Table(within(t), "t")
+	require.NoError(t, err)
+	t.Cleanup(table.Close)
+	return table
+}
+
+// requireTable checks that a table is current, and that all of its methods agree on its contents.
+func requireTable(t *testing.T, want map[string]string, table *client.Table[[]byte]) {
+	t.Helper()
+	_, err := table.Stale()
+	require.NoError(t, err)
+	got := map[string]string{}
+	for key, value := range table.All() {
+		got[key] = string(value)
+		found, ok := table.Get(key)
+		require.True(t, ok)
+		require.Equal(t, value, found)
+	}
+	require.Equal(t, want, got)
+	require.Equal(t, len(want), table.Len())
+}
+
+// cutOffClient returns a client, and a function that cuts it off from the broker or lets it connect again.
+func cutOffClient(b *brokertest.Broker) (*client.Client, func(bool)) {
+	var isCut atomic.Bool
+	c := b.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if isCut.Load() {
+			return nil, net.ErrClosed
+		}
+		return b.Dial(ctx, network, addr)
+	}))
+	return c, func(cut bool) {
+		isCut.Store(cut)
+		if cut {
+			b.DropConnections()
+		}
+		testenv.Sleep(10 * time.Second)
+	}
+}
+
+func TestReaderTellsOnceThatItHasCaughtUp(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fill func(k *keyedTopic)
+		want []string
+	}{
+		"empty":    {func(*keyedTopic) {}, nil},
+		"messages": {func(k *keyedTopic) { k.put("a", "1"); k.put("b", "2"); k.put("c", "3") }, []string{"1", "2", "3"}},
+		"aborted": {func(k *keyedTopic) {
+			k.put("a", "1")
+			require.NoError(k.t, k.begin().Abort(within(k.t)))
+		}, []string{"1"}},
+		"open": {func(k *keyedTopic) { k.put("a", "1"); k.begin() }, []string{"1"}},
+		"compacted": {func(k *keyedTopic) {
+			k.ensure(compactedTopic)
+			k.put("a", "1")
+			k.put("a", "2")
+			k.compact()
+		}, []string{"2"}},
+		"trimmed": {func(k *keyedTopic) {
+			k.put("a", "1")
+			_, err := k.c.TrimTopic(within(k.t), "t", protocol.AllPartitions, protocol.End, false)
+			require.NoError(k.t, err)
+		}, nil},
+		"a step for one queue": {func(k *keyedTopic) {
+			k.put("a", "1")
+			q, err := k.c.Queue("t", "w")
+			require.NoError(k.t, err)
+			for d, err := range q.Deliveries(within(k.t)) {
+				require.NoError(k.t, err)
+				require.NoError(k.t, d.Then(within(k.t), client.Message{Value: []byte("step")}))
+				break
+			}
+		}, []string{"1"}},
+	} {
+		for _, partitions := range []int{1, 64} {
+			runSubtest(t, fmt.Sprint(name, "/", partitions), func(t *testing.T) {
+				b := testenv.Start(t)
+				k := newKeyedTopic(t, b.Client(), client.TopicPartitions(partitions))
+				tc.fill(k)
+				ctx, stop := context.WithCancel(within(t))
+				defer stop()
+				events := make(chan string, 16)
+				go func() {
+					for rec, err := range k.c.Read(ctx, "t", client.OnCaughtUp(func() { events <- "caught up" })) {
+						if err == nil {
+							events <- string(rec.Value)
+						}
+					}
+				}()
+				taken := func() (list []string) {
+					for testenv.Sleep(3 * time.Second); len(events) > 0; {
+						list = append(list, <-events)
+					}
+					return list
+				}
+				got := taken()
+				require.ElementsMatch(t, append(tc.want, "caught up"), got)
+				require.Equal(t, "caught up", got[len(got)-1])
+				if name == "open" {
+					return
+				}
+				k.put("a", "later")
+				require.Equal(t, []string{"later"}, taken())
+				b.DropConnections()
+				k.put("a", "reconnected")
+				require.Equal(t, []string{"reconnected"}, taken())
+			})
+		}
+	}
+}
+
+func TestCaughtUpReaderFollowsAddedPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		k := newKeyedTopic(t, testenv.Start(t).Client())
+		grow := client.OnCaughtUp(func() { k.ensure(client.TopicPartitions(2)) })
+		timer := time.AfterFunc(30*time.Second, func() { k.send(client.Message{Partition: client.Partition(1)}) })
+		defer timer.Stop()
+		for rec, err := range k.c.Read(within(t), "t", grow, client.MaxRecords(1)) {
+			require.NoError(t, err)
+			require.EqualValues(t, 1, rec.Partition)
+		}
+		testenv.Sleep(time.Second)
+		for _, err := range k.c.Read(within(t), "t", grow, client.Until(protocol.End)) {
+			require.ErrorIs(t, err, protocol.BadRequest)
+		}
+	})
+}
+
+func TestReaderHasNotCaughtUpWithoutTheRecordThatReplacedOne(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		k := newKeyedTopic(t, testenv.Start(t).Client(), compactedTopic, client.TopicSegmentBytes(64<<10))
+		for i := range 40 {
+			k.put(fmt.Sprint(i), string(make([]byte, 30<<10)))
+		}
+		ctx, stop := context.WithCancel(within(t))
+		defer stop()
+		keys := map[string]bool{}
+		var atCatchUp int
+		caughtUp := client.OnCaughtUp(func() { atCatchUp = len(keys); stop() })
+		for rec, err := range k.c.Read(ctx, "t", client.CreditBytes(64<<10), caughtUp) {
+			if err != nil {
+				break
+			}
+			if len(keys) == 0 {
+				k.put("30", "replaced")
+				k.compact()
+			}
+			keys[string(rec.Key)] = true
+		}
+		require.Equal(t, 40, atCatchUp)
+	})
+}
+
+func TestTableLoadsAndFollowsAfterItsContextEnds(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicPartitions(4))
+		k.put("a", "1")
+		k.put("a", "2")
+		k.put("gone", "1")
+		k.remove("gone")
+		k.put("", "")
+		k.send(client.Message{Value: []byte("no key")})
+		ctx, cancel := context.WithCancel(within(t))
+		table, err := k.c.Table(ctx, "t")
+		require.NoError(t, err)
+		cancel()
+		requireTable(t, map[string]string{"a": "2", "": ""}, table)
+		_, ok := table.Get("gone")
+		require.False(t, ok)
+
+		k.remove("a")
+		k.put("gone", "back")
+		b.Restart(false)
+		k.put("b", "1")
+		testenv.Sleep(5 * time.Second)
+		requireTable(t, map[string]string{"gone": "back", "b": "1", "": ""}, table)
+
+		table.Close()
+		table.Close()
+		_, err = table.Stale()
+		require.ErrorIs(t, err, client.ErrClosed)
+		require.Equal(t, 3, table.Len())
+
+		table = tableOf(t, k.c)
+		require.NoError(t, k.c.Close())
+		testenv.Sleep(time.Second)
+		_, err = table.Stale()
+		require.ErrorIs(t, err, client.ErrClosed)
+	})
+}
+
+func TestTableSaysWhyItCannotLoad(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := guarded(t)
+		root := b.Client(client.User("root", "root's"))
+		_, err := root.Table(within(t), "t")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
+		_, err = root.Table(within(t), "no name")
+		require.ErrorIs(t, err, protocol.BadName)
+
+		newKeyedTopic(t, root, compactedTopic).put("a", "1")
+		password := "app's"
+		_, err = root.PutUser(t.Context(), "app", access.UserChange{New: true, Password: &password})
+		require.NoError(t, err)
+		app := b.Client(client.User("app", password))
+		_, err = app.Table(within(t), "t")
+		require.ErrorIs(t, err, protocol.Denied)
+		read := access.RightsOf(protocol.RightRead)
+		require.NoError(t, root.PutRule(t.Context(),
+			access.Rule{Name: "app", Resource: access.ResourceTopic, Pattern: "t", Rights: read}))
+		requireTable(t, map[string]string{"a": "1"}, tableOf(t, app))
+
+		b.Stop()
+		_, err = app.Table(within(t), "t")
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "refused")
+	})
+}
+
+func TestTableHasTheNewestValueOfAKeyThatMoved(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		k := newKeyedTopic(t, testenv.Start(t).Client(), client.TopicPartitions(2))
+		table := tableOf(t, k.c)
+		send := func(partition uint32, key string, value []byte) {
+			testenv.Sleep(time.Millisecond)
+			k.send(client.Message{Partition: client.Partition(partition), Key: []byte(key), Value: value})
+		}
+		send(0, "up", []byte("old"))
+		send(1, "down", []byte("old"))
+		send(0, "deleted above", []byte("old"))
+		send(1, "deleted below", []byte("old"))
+		k.ensure(client.TopicPartitions(3))
+		testenv.Sleep(20 * time.Second)
+		send(2, "up", []byte("new"))
+		send(0, "down", []byte("new"))
+		send(2, "deleted above", nil)
+		send(0, "deleted below", nil)
+		testenv.Sleep(time.Second)
+		want := map[string]string{"up": "new", "down": "new"}
+		requireTable(t, want, table)
+		requireTable(t, want, tableOf(t, k.c))
+	})
+}
+
+func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
+	for name, lose := range map[string]func(k *keyedTopic){
+		"compacted": func(k *keyedTopic) {
+			for range 3 {
+				k.compact()
+				testenv.Sleep(time.Minute)
+			}
+		},
+		"trimmed": func(k *keyedTopic) {
+			_, err := k.c.TrimTopic(within(k.t), "t", 0, protocol.At(2), false)
+			require.NoError(k.t, err)
+		},
+		"created again": func(k *keyedTopic) {
+			require.NoError(k.t, k.c.DeleteTopic(within(k.t), "t"))
+			k.ensure(compactedTopic)
+			k.p = producer(k.t, k.c)
+			k.put("b", "0")
+			k.put("b", "1")
+		},
+	} {
+		runSubtest(t, name, func(t *testing.T) {
+			b := testenv.Start(t)
+			k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicDeleteRetention(time.Second))
+			k.put("a", "1")
+			c, cut := cutOffClient(b)
+			table := tableOf(t, c)
+			cut(true)
+			k.remove("a")
+			k.put("b", "1")
+			lose(k)
+			for rec, err := range k.c.Read(within(t), "t", client.Until(protocol.End)) {
+				require.NoError(t, err)
+				require.Equal(t, "b", string(rec.Key), "the tombstone is gone")
+			}
+			age, err := table.Stale()
+			require.ErrorIs(t, err, net.ErrClosed)
+			require.Positive(t, age)
+			require.Equal(t, 1, table.Len(), "a stale table keeps its contents")
+			cut(false)
+			requireTable(t, map[string]string{"b": "1"}, table)
+		})
+	}
+}
+
+func TestTableWaitsForItsDeletedTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicPartitions(4))
+		k.put("a", "1")
+		table := tableOf(t, b.Client(client.Logger(slog.New(slog.NewTextHandler(t.Output(), nil)))))
+		require.NoError(t, k.c.DeleteTopic(within(t), "t"))
+		testenv.Sleep(time.Minute)
+		_, err := table.Stale()
+		require.ErrorIs(t, err, protocol.UnknownTopic)
+		newKeyedTopic(t, k.c, compactedTopic).put("b", "1")
+		testenv.Sleep(5 * time.Second)
+		requireTable(t, map[string]string{"b": "1"}, table)
+	})
+}
+
+func TestTableIsNotLoadedAgainWhileItMissesNothing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		k := newKeyedTopic(t, b.Client(), compactedTopic)
+		var decoded atomic.Int32
+		counting := client.NewCodec(nil, func([]byte) (int32, error) { return decoded.Add(1), nil })
+		table, err := counting.Table(within(t), k.c, "t")
+		require.NoError(t, err)
+		defer table.Close()
+		for range 3 {
+			k.put("a", "1")
+			k.put("a", "2")
+			require.NoError(t, k.begin().Abort(within(t)))
+			testenv.Sleep(time.Second)
+			k.compact()
+			b.DropConnections()
+			testenv.Sleep(5 * time.Second)
+		}
+		require.EqualValues(t, 6, decoded.Load())
+	})
+}
+
+func TestTableSurvivesFailovers(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cluster := clustertest.Start(t)
+		k := newKeyedTopic(t, cluster.Client(), compactedTopic, client.TopicPartitions(6))
+		cluster.Settle()
+		table := tableOf(t, cluster.Client())
+		want := map[string]string{}
+		for i, node := range cluster.Nodes {
+			node.Kill()
+			for key := range 12 {
+				want[fmt.Sprint(key)] = fmt.Sprint(i)
+				k.put(fmt.Sprint(key), fmt.Sprint(i))
+			}
+			requireTable(t, want, tableOf(t, k.c))
+			testenv.Sleep(10 * time.Second)
+			requireTable(t, want, table)
+			node.Start()
+			cluster.Settle()
+		}
+	})
+}
+
+func TestTableKeepsItsValuesWhileItFreesMemory(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		k := newKeyedTopic(t, testenv.Start(t).Client(), compactedTopic, client.TopicPartitions(2))
+		table := tableOf(t, k.c)
+		want := map[string]string{}
+		var first map[string][]byte
+		for round := range 4 {
+			for i := range 2500 {
+				key, value := fmt.Sprint(i), fmt.Sprintf("%0500d", round)
+				m := client.Message{Topic: "t", Key: []byte(key), Value: []byte(value)}
+				want[key] = value
+				if i%4 < round {
+					m.Value = nil
+					delete(want, key)
+				}
+				require.NoError(t, k.p.Async(m, nil))
+			}
+			require.NoError(t, k.p.Flush(within(t)))
+			testenv.Sleep(time.Second)
+			requireTable(t, want, table)
+			if round == 0 {
+				first = maps.Collect(table.All())
+			}
+		}
+		requireTable(t, want, tableOf(t, k.c))
+		for _, value := range first {
+			require.Equal(t, fmt.Sprintf("%0500d", 0), string(value))
+		}
+	})
+}
