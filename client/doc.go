@@ -19,6 +19,8 @@
 //	q, err := c.Queue("orders", "billing")
 //	err = q.Work(ctx, 8, func(ctx context.Context, d *client.Delivery) error { … })
 //
+// A [Table] keeps the latest value of each key in memory. A [Codec] publishes and handles values of a Go type.
+//
 // [Client.EnsureTopic] and [Queue.Ensure] create or update topics and queues at startup.
 //
 // [Producer.SendAtomic] publishes several messages in one transaction. [Client.NewTransactionalProducer] is for larger
@@ -47,7 +49,7 @@
 // record, and queue consumers keep their leases. A connection that is silent for 2.5 ping intervals counts
 // as lost. When the broker drains, requests in flight are still answered.
 //
-// The package runs three goroutines per connection, one per Client, two per Producer, one per running
+// The package runs three goroutines per connection, one per Client, two per Producer, one per Table and running
 // Deliveries, Work or Batches, and the workers of Work. Close and the end of a loop wait for them.
 //
 // # Batching
