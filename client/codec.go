@@ -52,7 +52,7 @@ func (c Codec[T]) Message(topic string, key []byte, value T) (Message, error) {
 	}
 	encoded, err := encode(value)
 	if err != nil {
-		refusal := &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("cannot encode %v", reflect.TypeFor[T]())}
+		refusal := &protocol.Error{Code: protocol.BadRequest, Detail: "cannot encode " + reflect.TypeFor[T]().String()}
 		return Message{}, fmt.Errorf("%w: %w", refusal, err)
 	}
 	if encoded == nil { // Protobuf, for one, has values without bytes
@@ -177,5 +177,5 @@ func (c Codec[T]) GroupHandler(handle func(ctx context.Context, records []*Recor
 // Table is [Client.Table] with decoded values. A key whose latest value cannot be decoded is missing, and listed by
 // [Table.Undecodable].
 func (c Codec[T]) Table(ctx context.Context, from *Client, topic string) (*Table[T], error) {
-	return openTable(ctx, from, topic, c.Decode)
+	return openTable[T](ctx, from, topic, c.Decode)
 }

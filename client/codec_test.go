@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	jobs "github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -89,13 +91,6 @@ func TestTypedHandlersMakeDeadLettersOfUndecodableValues(t *testing.T) {
 					return h(values...)
 				}))
 		},
-		"group": func(ctx context.Context, t *testing.T, c *client.Client, h handle) error {
-			g, err := c.JoinGroup("g", []string{"t"})
-			require.NoError(t, err)
-			return g.Work(ctx, seatPlans.GroupHandler(func(_ context.Context, _ []*client.Record, values []seatPlan) error {
-				return h(values...)
-			}))
-		},
 	} {
 		runSubtest(t, name, func(t *testing.T) {
 			k := newKeyedTopic(t, testenv.Start(t).Client())
@@ -122,6 +117,37 @@ func TestTypedHandlersMakeDeadLettersOfUndecodableValues(t *testing.T) {
 			require.Equal(t, 4, letters)
 		})
 	}
+}
+
+func TestTypedGroupHandlerGetsTheOtherRecordsInOrder(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		k := newKeyedTopic(t, testenv.Start(t).Client())
+		for _, value := range []string{`{"Seats":0}`, "{", `{"Seats":2}`, `{"Seats":3}`, "null", `{"Seats":5}`} {
+			k.put("a", value)
+		}
+		g, err := k.c.JoinGroup("g", []string{"t"})
+		require.NoError(t, err)
+		var handled, dead []uint64
+		typed := seatPlans.GroupHandler(func(_ context.Context, records []*client.Record, values []seatPlan) error {
+			for i, rec := range records {
+				assert.EqualValues(t, rec.Offset, values[i].Seats)
+				handled = append(handled, rec.Offset)
+			}
+			return nil
+		})
+		ctx, stop := context.WithTimeout(within(t), time.Minute)
+		defer stop()
+		require.NoError(t, g.Work(ctx, func(ctx context.Context, records []*client.Record) error {
+			err := typed(ctx, records)
+			if verb, _, _ := jobs.VerdictOf(err); verb == protocol.SettleDead && len(records) == 1 {
+				dead = append(dead, records[0].Offset)
+				return nil
+			}
+			return err
+		}))
+		require.Equal(t, []uint64{0, 2, 3, 5}, handled)
+		require.Equal(t, []uint64{1, 4}, dead)
+	})
 }
 
 func TestTypedTableDropsAndListsAnUndecodableValue(t *testing.T) {

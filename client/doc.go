@@ -49,7 +49,7 @@
 // record, and queue consumers keep their leases. A connection that is silent for 2.5 ping intervals counts
 // as lost. When the broker drains, requests in flight are still answered.
 //
-// The package runs three goroutines per connection, one per Client, two per Producer, one per Table and running
+// The package runs three goroutines per connection, one per Client and Table, two per Producer, one per running
 // Deliveries, Work or Batches, and the workers of Work. Close and the end of a loop wait for them.
 //
 // # Batching

@@ -24,7 +24,7 @@ type Table[T any] struct {
 	// immutable
 	c      *Client
 	topic  string
-	decode func(*Record) (T, error) // nil = T is []byte, and holds the value as it is
+	decode decoder[T]
 	stop   context.CancelFunc
 	loaded chan struct{} // closed when rows is first set
 	ended  chan struct{} // closed when follow has returned
@@ -44,7 +44,10 @@ func (c *Client) Table(ctx context.Context, topic string) (*Table[[]byte], error
 	return openTable[[]byte](ctx, c, topic, nil)
 }
 
-func openTable[T any](ctx context.Context, c *Client, topic string, decode func(*Record) (T, error)) (*Table[T], error) {
+// decoder is Codec.Decode, or nil if T is []byte and holds the value as it is.
+type decoder[T any] func(*Record) (T, error)
+
+func openTable[T any](ctx context.Context, c *Client, topic string, decode decoder[T]) (*Table[T], error) {
 	life, stop := context.WithCancel(context.WithoutCancel(ctx))
 	t := &Table[T]{c: c, topic: topic, decode: decode, stop: stop}
 	t.loaded, t.ended = make(chan struct{}), make(chan struct{})
@@ -142,7 +145,8 @@ func (t *Table[T]) follow(ctx context.Context) {
 			logged = false
 		}
 		if !logged && !lostPosition(err) {
-			queue.VisibleLog(peer).Warn("millrace: a table is stale until it can read its topic", "topic", t.topic, "err", err)
+			queue.VisibleLog(peer).Warn("millrace: a table is stale until it can read its topic",
+				"topic", t.topic, "err", err)
 			logged = true
 		}
 		pause := backoff.Next()
@@ -240,7 +244,7 @@ func (t *Table[T]) markStale(cause error) {
 // logUndecodable leaves out the keys and the reasons, which may quote the values.
 func (t *Table[T]) logUndecodable(keys int) {
 	if keys > 0 {
-		queue.VisibleLog(t.c.peer).Error("millrace: a table lacks keys whose values it cannot decode; see Table.Undecodable",
+		queue.VisibleLog(t.c.peer).Error("millrace: a table cannot decode some values; see Table.Undecodable",
 			"topic", t.topic, "keys", keys)
 	}
 }

@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -376,7 +377,7 @@ func TestTableWaitsForItsDeletedTopic(t *testing.T) {
 		b := testenv.Start(t)
 		k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicPartitions(4))
 		k.put("a", "1")
-		table := tableOf(t, b.Client(client.Logger(slog.New(slog.NewTextHandler(t.Output(), nil)))))
+		table := tableOf(t, b.Client(client.Logger(slog.New(slog.NewTextHandler(io.Discard, nil)))))
 		require.NoError(t, k.c.DeleteTopic(within(t), "t"))
 		testenv.Sleep(time.Minute)
 		_, err := table.Stale()

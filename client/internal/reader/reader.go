@@ -38,8 +38,8 @@ type Config struct {
 	// CaughtUp is called when all partitions have been read to the end that they had at the start. It excludes Bounded.
 	CaughtUp func()
 
-	// Stale is for a reader that keeps a copy of the topic, and needs CaughtUp. It is called when reading is interrupted,
-	// and CaughtUp is then called again. The read fails with ErrOvertaken if it may have missed a tombstone.
+	// Stale is for a reader that keeps a copy of the topic, and needs CaughtUp. It is called at each interruption, and
+	// CaughtUp is then called again. The read fails with ErrOvertaken if it may have missed a tombstone.
 	Stale func(cause error)
 }
 
