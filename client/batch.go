@@ -236,7 +236,8 @@ type entry struct {
 	fn func(Ack, error)
 	w  *waiter
 
-	emitted bool // it was published with a HandlerContext of its topic
+	emitted      bool // it was published with a HandlerContext of its topic
+	onlyObserved bool // fn only serves AfterSend, so Flush must still report a failure
 }
 
 // waiter receives the outcome for a blocked Send or SendBatch.
@@ -267,6 +268,7 @@ type batch struct {
 	entries         []entry        // by record index; records beyond its length have no recipient
 	entrySlot       wire.Slot[entry]
 	batchFn         func(Ack, error) // the callback of AsyncBatch, called once for all records
+	onlyObserved    bool             // of batchFn; see entry.onlyObserved
 	hasCallback     bool             // batchFn or an entry has a callback
 	oneWaiter       bool             // from SendBatch: the only entry stands for all records
 	userBuilt       bool             // the application filled the batch, so it is stored or refused whole

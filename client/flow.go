@@ -105,9 +105,8 @@ func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error
 			steps[i].Topic = d.Topic
 		}
 	}
-	return queue.Transact(ctx, []*queue.Delivery{&d.leased}, func(acks *queue.Acks) error {
-		return p.transact(ctx, transaction{topic: d.Topic, partition: d.Partition, input: acks.Input, acks: acks, messages: steps, ending: &e})
-	})
+	t := &transaction{topic: d.Topic, partition: d.Partition, messages: steps, ending: &e}
+	return p.transactWithAcks(ctx, t, []*queue.Delivery{&d.leased})
 }
 
 // flowProducer returns the client's own producer for the transactions of Delivery.Then, Batch, Emit and large results,

@@ -11,6 +11,9 @@ import (
 // the message, and the call that sent it returns that error. It runs on the sender's goroutine.
 type SendInterceptor func(ctx context.Context, m Message) (Message, error)
 
+// BatchInterceptor is a SendInterceptor for a Batch, whose messages are already encoded.
+type BatchInterceptor func(ctx context.Context, topic string, b *Batch) error
+
 // HandlerInterceptor wraps the handler of Queue.Work.
 type HandlerInterceptor func(next Handler) Handler
 
@@ -18,13 +21,24 @@ type HandlerInterceptor func(next Handler) Handler
 type GroupInterceptor func(next GroupHandler) GroupHandler
 
 // InterceptSends runs interceptors, in order, for every Message that the client's producers get. They see the
-// context of Send, AsyncContext or AckAndSend; Async has none. A Batch, which is already encoded, and redriven
-// dead letters are not intercepted.
+// context of Send, AsyncContext or AckAndSend; Async has none. [AfterSend] gives them the outcome. Redriven dead
+// letters are not intercepted.
 func InterceptSends(interceptors ...SendInterceptor) Option {
 	return func(c *config) error {
 		c.intercept.sends = append(c.intercept.sends, interceptors...)
 		if slices.ContainsFunc(interceptors, func(i SendInterceptor) bool { return i == nil }) {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: "InterceptSends: an interceptor is nil"}
+		}
+		return nil
+	}
+}
+
+// InterceptBatches runs interceptors, in order, for every call of SendBatch and AsyncBatch.
+func InterceptBatches(interceptors ...BatchInterceptor) Option {
+	return func(c *config) error {
+		c.intercept.batches = append(c.intercept.batches, interceptors...)
+		if slices.ContainsFunc(interceptors, func(i BatchInterceptor) bool { return i == nil }) {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: "InterceptBatches: an interceptor is nil"}
 		}
 		return nil
 	}
@@ -55,19 +69,9 @@ func InterceptGroups(interceptors ...GroupInterceptor) Option {
 // interceptors are those of one client.
 type interceptors struct {
 	sends    []SendInterceptor
+	batches  []BatchInterceptor
 	handlers []HandlerInterceptor
 	groups   []GroupInterceptor
-}
-
-// interceptSend replaces m by the result of the interceptors.
-func interceptSend(ctx context.Context, sends []SendInterceptor, m *Message) (err error) {
-	for _, intercept := range sends {
-		m.Headers = slices.Clip(m.Headers) // an append must not write into the caller's slice
-		if *m, err = intercept(ctx, *m); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // wrap wraps a handler in the client's interceptors, last to first, so that the first is the outermost.

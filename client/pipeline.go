@@ -244,6 +244,7 @@ func (l *pipeline) appendBatchAndUnlock(from *Batch, sealed protocol.Frame, e en
 // setRecipient makes e receive one outcome for all records of b.
 func (b *batch) setRecipient(e entry) {
 	b.batchFn, b.hasCallback = e.fn, e.fn != nil
+	b.onlyObserved = e.onlyObserved
 	if e.w != nil {
 		b.entries, b.oneWaiter = b.entrySlot.Append(b.entries, e), true
 	}
@@ -539,14 +540,14 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 			w.result <- outcome{b.ack(l, i), err}
 			b.entries[i].w = nil
 			recipients++
-		} else if b.entries[i].fn != nil {
+		} else if b.entries[i].fn != nil && !b.entries[i].onlyObserved {
 			recipients++
 		}
 	}
 	if b.oneWaiter && recipients > 0 { // SendBatch: one entry stands for all records
 		recipients = b.records
 	}
-	if err != nil && b.batchFn == nil {
+	if err != nil && (b.batchFn == nil || b.onlyObserved) {
 		b.unreported = b.records - recipients // failures that nobody is told about go to the next Flush or Close
 	}
 	if b.hasCallback || b.unreported > 0 || b.aborted {

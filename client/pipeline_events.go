@@ -293,6 +293,7 @@ func (l *pipeline) abandon(b *batch, reason error) {
 		return
 	}
 	report := &batch{entries: slices.Clone(b.entries), batchFn: b.batchFn, hasCallback: b.hasCallback, oneWaiter: b.oneWaiter, records: b.records, bytes: b.bytes, flushEpoch: b.flushEpoch, maybeStored: true, aborted: b.aborted}
+	report.onlyObserved = b.onlyObserved
 	clear(b.entries) // they may be stored in entrySlot
 	b.abandoned, b.entries, b.batchFn, b.hasCallback = true, nil, nil, false
 	l.resolve(report, wire.Part{}, l.undelivered(report, reason))

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -155,7 +156,7 @@ func (p *Producer) Async(m Message, done func(Ack, error)) error {
 	if p.joinOpenBatch(&m, done) {
 		return nil
 	}
-	return p.publish(context.Background(), p.cfg.timeout, &m, entry{fn: done})
+	return p.async(context.Background(), &m, done)
 }
 
 // AsyncContext is Async with a context. Interceptors see the context, and it limits the wait for room in the buffer.
@@ -164,15 +165,29 @@ func (p *Producer) AsyncContext(ctx context.Context, m Message, done func(Ack, e
 	if !handles(ctx, m.Topic) && p.joinOpenBatch(&m, done) {
 		return nil
 	}
-	return p.publish(ctx, p.cfg.timeout, &m, entry{fn: done})
+	return p.async(ctx, &m, done)
+}
+
+// async implements Async and AsyncContext for a message that cannot take their shortcut.
+func (p *Producer) async(ctx context.Context, m *Message, done func(Ack, error)) error {
+	waiting, err := p.interceptSend(ctx, m)
+	if err == nil {
+		err = p.publish(ctx, p.cfg.timeout, m, waiting.before(done))
+	}
+	if err != nil {
+		waiting.report(Ack{}, err)
+	}
+	return err
 }
 
 // Send publishes a copy of a message and waits until it is acknowledged. If ctx ends first, an unsent
 // message is withdrawn, and the *DeliveryError reports whether it had been sent.
 //
 // Errors: those of Async; the broker's error; *DeliveryError.
-func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
-	if err := ctx.Err(); err != nil {
+func (p *Producer) Send(ctx context.Context, m Message) (ack Ack, err error) {
+	waiting, err := p.interceptSend(ctx, &m)
+	defer func() { waiting.report(ack, err) }()
+	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return Ack{}, err
 	}
 	w := p.getWaiter()
@@ -228,15 +243,25 @@ func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition
 // Errors: those of Async; BadRequest for an empty batch. If a message exceeds the topic's size limit or violates its
 // schema, the broker refuses the whole batch.
 func (p *Producer) AsyncBatch(topic string, partition uint32, b *Batch, done func(Ack, error)) error {
-	return p.publishBatch(context.Background(), p.cfg.timeout, topic, partition, b, entry{fn: done})
+	ctx := context.Background()
+	waiting, err := p.interceptBatch(ctx, topic, b)
+	if err == nil {
+		err = p.publishBatch(ctx, p.cfg.timeout, topic, partition, b, waiting.before(done))
+	}
+	if err != nil {
+		waiting.report(Ack{}, err)
+	}
+	return err
 }
 
 // SendBatch is AsyncBatch that waits for the acknowledgement, which has the offset of the first record.
 //
 // Errors: those of AsyncBatch, which leave b unchanged; those of Send. A batch that is withdrawn because
 // ctx ended is not restored to b.
-func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32, b *Batch) (Ack, error) {
-	if err := ctx.Err(); err != nil {
+func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32, b *Batch) (ack Ack, err error) {
+	waiting, err := p.interceptBatch(ctx, topic, b)
+	defer func() { waiting.report(ack, err) }()
+	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return Ack{}, err
 	}
 	w := p.getWaiter()
@@ -281,11 +306,6 @@ func (p *Producer) publishBatch(ctx context.Context, limit time.Duration, topic 
 // publish validates a message, reserves buffer space and routes the message to a pipeline. It waits for room until ctx
 // ends, and at most for limit unless that is 0.
 func (p *Producer) publish(ctx context.Context, limit time.Duration, m *Message, e entry) error {
-	if len(p.sendInterceptors) > 0 {
-		if err := interceptSend(ctx, p.sendInterceptors, m); err != nil {
-			return err
-		}
-	}
 	t, err := p.topic(m.Topic)
 	if err != nil {
 		return err

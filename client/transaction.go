@@ -35,7 +35,8 @@ func (p *Producer) SendAtomic(ctx context.Context, messages ...Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
-	return p.transact(ctx, transaction{messages: messages})
+	t := &transaction{messages: messages}
+	return p.reportAtomic(ctx, t, p.transact(ctx, t))
 }
 
 // AckAndSendAtomic acks the delivery and publishes messages in one transaction; see Producer.SendAtomic. The messages
@@ -52,16 +53,25 @@ func (d *Delivery) AckAndSendAtomic(ctx context.Context, p *Producer, messages .
 // the same call of Deliveries or Work. If one lease was lost, nothing is acked or published; release the deliveries
 // then, so that the others are redelivered at once.
 func AckAllAndSendAtomic(ctx context.Context, p *Producer, deliveries []*Delivery, messages ...Message) error {
+	t := &transaction{messages: messages}
 	if len(deliveries) == 0 {
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "no delivery to ack"}
+		return p.reportAtomic(ctx, t, &protocol.Error{Code: protocol.BadRequest, Detail: "no delivery to ack"})
 	}
+	t.topic, t.partition = deliveries[0].Topic, deliveries[0].Partition
 	leased := make([]*queue.Delivery, len(deliveries))
 	for i, d := range deliveries {
 		leased[i] = &d.leased
 	}
-	return queue.Transact(ctx, leased, func(acks *queue.Acks) error {
-		return p.transact(ctx, transaction{topic: deliveries[0].Topic, partition: deliveries[0].Partition, input: acks.Input, acks: acks, messages: messages})
+	return p.transactWithAcks(ctx, t, leased)
+}
+
+// transactWithAcks sends t together with the acks of the deliveries.
+func (p *Producer) transactWithAcks(ctx context.Context, t *transaction, leased []*queue.Delivery) error {
+	err := queue.Transact(ctx, leased, func(acks *queue.Acks) error {
+		t.input, t.acks = acks.Input, acks
+		return p.transact(ctx, t)
 	})
+	return p.reportAtomic(ctx, t, err)
 }
 
 // CommitAndSend commits the end of the batch and publishes messages in one transaction; see Producer.SendAtomic. The
@@ -82,9 +92,12 @@ func (b *GroupBatch) CommitAndSend(ctx context.Context, p *Producer, messages ..
 // CommitAtAndSend is CommitAndSend for the records before offset. It splits a batch whose results would exceed the
 // size of one transaction.
 func (b *GroupBatch) CommitAtAndSend(ctx context.Context, p *Producer, offset uint64, messages ...Message) error {
-	return b.in().Transact(ctx, offset, func(in txn.Input) error {
-		return p.transact(ctx, transaction{topic: b.Topic(), partition: b.Partition(), input: in, messages: messages})
+	t := &transaction{topic: b.Topic(), partition: b.Partition(), messages: messages}
+	err := b.in().Transact(ctx, offset, func(in txn.Input) error {
+		t.input = in
+		return p.transact(ctx, t)
 	})
+	return p.reportAtomic(ctx, t, err)
 }
 
 // transaction is one call of SendAtomic, AckAndSendAtomic, CommitAndSend or their variants. It is sent as a single
@@ -95,8 +108,9 @@ type transaction struct {
 	input     txn.Input
 	acks      *queue.Acks // nil unless it acks deliveries
 	messages  []Message
-	ending    *ending  // nil unless it ends a job of a flow
-	routed    []routed // for each message
+	ending    *ending     // nil unless it ends a job of a flow
+	routed    []routed    // for each message
+	observers []observers // for each message that the interceptors have seen
 	backlog   backlogWait
 	measured  uint64 // the last measured backlog of topic
 }
@@ -175,11 +189,11 @@ func (x *transactor) forgetTopics() {
 
 // transact checks the messages, reserves buffer space, and sends the transaction until it has an outcome. The loop
 // repeats only with WaitOnBacklog, where DeliveryTimeout starts again while consumers make progress.
-func (p *Producer) transact(ctx context.Context, t transaction) error {
+func (p *Producer) transact(ctx context.Context, t *transaction) error {
 	if p.isClosing() {
 		return ErrClosed
 	}
-	bytes, err := p.prepare(ctx, &t)
+	bytes, err := p.prepare(ctx, t)
 	if err == nil {
 		err = p.reserve(ctx, p.cfg.timeout, 1, bytes)
 	}
@@ -188,7 +202,7 @@ func (p *Producer) transact(ctx context.Context, t transaction) error {
 	}
 	defer p.release(1, bytes)
 	for left := p.cfg.timeout; ; {
-		err := p.transactWithin(ctx, &t, min(left, txn.MaxRetry))
+		err := p.transactWithin(ctx, t, min(left, txn.MaxRetry))
 		left = p.timeoutLeft(t.backlog.renewed)
 		// Try again only if the attempt ran out of its own time, certainly without effect, and the timeout has been
 		// renewed.
@@ -234,8 +248,12 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 	now := p.c.now()
 	for i := range t.messages {
 		m := &t.messages[i]
-		if err := interceptSend(ctx, p.sendInterceptors, m); err != nil {
-			return 0, err
+		if len(p.sendInterceptors) > 0 {
+			waiting, err := p.interceptSend(ctx, m)
+			t.observers = append(t.observers, waiting)
+			if err != nil {
+				return 0, err
+			}
 		}
 		if m.ID != "" {
 			return 0, &protocol.Error{Code: protocol.BadRequest, Detail: "a message of a transaction cannot have an ID"}

@@ -1,0 +1,175 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv"
+)
+
+var errVetoed = errors.New("vetoed")
+
+// outcomeLog has the outcomes that AfterSend has reported.
+type outcomeLog struct {
+	mu   sync.Mutex
+	acks []client.Ack
+	errs []error
+}
+
+func (l *outcomeLog) add(ack client.Ack, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acks, l.errs = append(l.acks, ack), append(l.errs, err)
+}
+
+// expect requires exactly these outcomes since the last call.
+func (l *outcomeLog) expect(t *testing.T, want ...error) []client.Ack {
+	t.Helper()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	require.Len(t, l.errs, len(want))
+	for i := range want {
+		require.ErrorIs(t, l.errs[i], want[i])
+	}
+	acks := l.acks
+	l.acks, l.errs = nil, nil
+	return acks
+}
+
+// observedClient has the topic t. A second interceptor refuses the topic vetoed.
+func observedClient(t *testing.T) (*client.Client, *client.Producer, *outcomeLog) {
+	log := &outcomeLog{}
+	veto := func(topic string) error {
+		if topic == "vetoed" {
+			return errVetoed
+		}
+		return nil
+	}
+	c := testenv.Start(t).Client(
+		client.InterceptSends(
+			func(ctx context.Context, m client.Message) (client.Message, error) {
+				client.AfterSend(ctx, log.add)
+				return m, nil
+			},
+			func(_ context.Context, m client.Message) (client.Message, error) { return m, veto(m.Topic) }),
+		client.InterceptBatches(func(ctx context.Context, topic string, _ *client.Batch) error {
+			client.AfterSend(ctx, log.add)
+			return veto(topic)
+		}))
+	_, err := c.EnsureTopic(t.Context(), "t")
+	require.NoError(t, err)
+	return c, producer(t, c, client.NoTopicCreation()), log
+}
+
+func TestAfterSendSeesEachWayToPublishOnce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		_, p, log := observedClient(t)
+		ctx := t.Context()
+		message := func(topic string) client.Message { return client.Message{Topic: topic, Value: []byte("x")} }
+		batch := func() *client.Batch {
+			var b client.Batch
+			require.NoError(t, errors.Join(b.Add(nil, []byte("a")), b.Add(nil, []byte("b"))))
+			return &b
+		}
+		// Each way returns what its sender learns. Without a callback, that includes the result of Flush.
+		withCallback := func(publish func(done func(client.Ack, error)) error) (result error) {
+			err := publish(func(_ client.Ack, err error) { result = err })
+			require.NoError(t, p.Flush(ctx))
+			return errors.Join(err, result)
+		}
+		ways := map[string]func(topic string) error{
+			"Send": func(topic string) error {
+				_, err := p.Send(ctx, message(topic))
+				return err
+			},
+			"SendBatch": func(topic string) error {
+				_, err := p.SendBatch(ctx, topic, 0, batch())
+				return err
+			},
+			"Async": func(topic string) error {
+				return withCallback(func(done func(client.Ack, error)) error { return p.Async(message(topic), done) })
+			},
+			"AsyncBatch": func(topic string) error {
+				return withCallback(func(done func(client.Ack, error)) error { return p.AsyncBatch(topic, 0, batch(), done) })
+			},
+			"Async, Flush":      func(topic string) error { return errors.Join(p.Async(message(topic), nil), p.Flush(ctx)) },
+			"AsyncBatch, Flush": func(topic string) error { return errors.Join(p.AsyncBatch(topic, 0, batch(), nil), p.Flush(ctx)) },
+			"SendAtomic":        func(topic string) error { return p.SendAtomic(ctx, message(topic)) },
+		}
+		outcomes := map[string]error{"t": nil, "missing": protocol.UnknownTopic, "vetoed": errVetoed, "b a d": protocol.BadName}
+		for name, publish := range ways {
+			for topic, want := range outcomes {
+				require.ErrorIs(t, publish(topic), want, "%s to %s", name, topic)
+				log.expect(t, want)
+			}
+		}
+
+		ack, err := p.Send(ctx, message("t"))
+		require.NoError(t, err)
+		require.Equal(t, []client.Ack{ack}, log.expect(t, nil))
+
+		require.ErrorIs(t, p.SendAtomic(ctx, message("t"), message("vetoed"), message("t")), errVetoed)
+		log.expect(t, errVetoed, errVetoed, errVetoed)
+
+		ended, cancel := context.WithCancel(ctx)
+		cancel()
+		_, err = p.Send(ended, message("t"))
+		require.ErrorIs(t, err, context.Canceled)
+		log.expect(t, context.Canceled)
+
+		require.NoError(t, p.Close(ctx))
+		for name, publish := range ways {
+			require.ErrorIs(t, publish("t"), client.ErrClosed, name)
+			log.expect(t, client.ErrClosed)
+		}
+	})
+}
+
+func TestAfterSendSeesTransactionsAndEndsOfJobs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, p, log := observedClient(t)
+		ctx, m := t.Context(), client.Message{Topic: "t", Value: []byte("x")}
+		transactional, err := c.NewTransactionalProducer(ctx, "id")
+		require.NoError(t, err)
+		tx, err := transactional.Begin(ctx)
+		require.NoError(t, err)
+		require.NoError(t, tx.Async(m, nil))
+		require.NoError(t, tx.Commit(ctx))
+		log.expect(t, nil)
+		require.ErrorIs(t, tx.Async(m, nil), client.ErrTransactionEnded)
+		log.expect(t, client.ErrTransactionEnded)
+		require.NoError(t, transactional.Close(ctx))
+
+		q, err := c.Queue("t", "q")
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(ctx) {
+			require.NoError(t, err)
+			require.NoError(t, d.Emit(ctx, m, m))
+			log.expect(t, nil, nil)
+			settled := d.AckAndSendAtomic(ctx, p, m)
+			require.Error(t, settled)
+			log.expect(t, settled)
+			break
+		}
+	})
+}
+
+func TestAfterSendNeedsARunningInterceptor(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var kept context.Context
+		c := testenv.Start(t).Client(client.InterceptSends(func(ctx context.Context, m client.Message) (client.Message, error) {
+			kept = ctx
+			return m, nil
+		}))
+		_, err := producer(t, c).Send(t.Context(), client.Message{Topic: "t"})
+		require.NoError(t, err)
+		require.False(t, client.AfterSend(kept, func(client.Ack, error) {}))
+		require.False(t, client.AfterSend(t.Context(), func(client.Ack, error) {}))
+	})
+}
