@@ -211,6 +211,34 @@ func (c *Client) DescribeCron(ctx context.Context, topic, name string, times int
 	return cronInfo(topic, &page.Items[0]), nil
 }
 
+// RunCron publishes a schedule's message once, now, also while it is paused. HeaderCronTime is the present time. The
+// schedule does not change. The caller needs the rights to read and write the topic.
+//
+// Errors: those of DescribeCron and Producer.Send.
+func (c *Client) RunCron(ctx context.Context, topic, name string) (Ack, error) {
+	info, err := c.DescribeCron(ctx, topic, name, 0)
+	if err != nil {
+		return Ack{}, err
+	}
+	if info.MessageHidden {
+		detail := fmt.Sprintf("running the schedule %s needs the right read on topic %q", name, topic)
+		return Ack{}, &protocol.Error{Code: protocol.Denied, Detail: detail}
+	}
+	// The broker's choice of partition keeps the message in order with the schedule's occurrences.
+	m := Message{Topic: topic, Partition: Partition(info.Partition), Lane: info.Lane, Key: info.Key, Value: info.Value}
+	m.Headers = append(info.Headers,
+		Header{HeaderCronName, []byte(name)},
+		Header{HeaderCronTime, []byte(c.now().UTC().Format(time.RFC3339))})
+
+	p, err := c.NewProducer(NoTopicCreation(), FailOnBacklog(), Durable(protocol.LevelDurable))
+	if err != nil {
+		return Ack{}, err
+	}
+	ack, err := p.Send(ctx, m)
+	_ = p.Close(ctx) // Send has reported the only message
+	return ack, err
+}
+
 // PauseCron stops a recurring schedule until ResumeCron. Occurrences during the pause never fire, but one that is
 // already pending is still published. It is idempotent, and its errors are those of DescribeCron.
 func (c *Client) PauseCron(ctx context.Context, topic, name string) (CronInfo, error) {

@@ -227,6 +227,38 @@ var cronNextCommand = cli.Command{
 	},
 }
 
+var cronRunCommand = cli.Command{
+	Name:    "cron run",
+	Args:    "TOPIC NAME",
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Publish a schedule's message now",
+	Help: "The header x-cron-time has the present time. The schedule may be paused, and its times and counts do not " +
+		"change. You need the rights read and write on the topic.",
+	Prepare:  oneSchedule,
+	Examples: "millrace cron run reports nightly # try the job without waiting for the night",
+	Setup: func(*flag.FlagSet) cli.RunFunc {
+		return func(ctx context.Context, c *cli.Call) error {
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				topic, name := c.Args[0], c.Args[1]
+				ack, err := cl.RunCron(ctx, topic, name)
+				if err != nil {
+					return err
+				}
+				facts := cronRunFacts{Topic: topic, Name: name, Partition: ack.Partition, Offset: ack.Offset}
+				return c.Object(facts, func(w io.Writer) { fmt.Fprintf(w, "published %s as %v\n", name, ack) })
+			})
+		}
+	},
+}
+
+// cronRunFacts is the JSON form of the result of cron run.
+type cronRunFacts struct {
+	Topic     string `json:"topic"`
+	Name      string `json:"name"`
+	Partition uint32 `json:"partition"`
+	Offset    uint64 `json:"offset"`
+}
+
 var (
 	cronPauseCommand = pauseCommand("pause", "Pause a recurring schedule", "Occurrences during the pause never fire.",
 		"nothing is published until it is resumed", (*client.Client).PauseCron)

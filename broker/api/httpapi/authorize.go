@@ -47,6 +47,9 @@ var (
 	queueReader  = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
 	queueSettler = need{what: queueReader.what, rights: queueReader.rights, settles: true}
 
+	// Running a schedule reads its message and publishes that.
+	cronRunner = need{what: topicWriter.what, rights: append(onTopic(protocol.OpSubscribe).rights, topicWriter.rights...)}
+
 	// A complete declaration that changes nothing only describes the topic.
 	topicAlterer  = onTopic(protocol.OpTopicAlter)
 	topicDeclarer = need{what: topicAlterer.what, rights: topicAlterer.rights, orElse: new(onTopic(protocol.OpTopicDescribe))}

@@ -27,6 +27,9 @@ func cronRoutes() []*route {
 		newRoute("PUT "+one, "putCron", onTopic(protocol.OpCronPut), "Create or update a recurring schedule\nGive either cron or every. Repeating a definition changes nothing, "+
 			"and an update keeps a pause.", withClient(putCron), bodyLimit(maxCronBytes)),
 		newRoute("GET "+one, "getCron", onTopic(protocol.OpCronList), "Show a recurring schedule and its next times", withClient(getCron)),
+		newRoute("POST "+one+"/run", "runCron", cronRunner, "Publish a schedule's message now\n"+
+			"The header x-cron-time has the present time. The schedule may be paused, and it does not change. "+
+			"Each request publishes a message.", withClient(runCron)),
 		newRoute("POST "+one+"/pause", "pauseCron", onTopic(protocol.OpCronPause), "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
 		newRoute("POST "+one+"/resume", "resumeCron", onTopic(protocol.OpCronPause), "Resume a recurring schedule", withClient(resumeCron)),
 		newRoute("DELETE "+one, "deleteCron", onTopic(protocol.OpCronDelete), "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron),
@@ -222,6 +225,16 @@ type getCronInput struct {
 
 func getCron(a admin, in *getCronInput) (withContent[cronSchedule], error) {
 	return cronResponse(a.DescribeCron(a.ctx, in.Topic, in.Name, int(in.Times)))
+}
+
+type cronRun struct {
+	Partition uint32 `json:"partition"`
+	Offset    uint64 `json:"offset"`
+}
+
+func runCron(a admin, in *cronPath) (cronRun, error) {
+	ack, err := a.RunCron(a.ctx, in.Topic, in.Name)
+	return cronRun{Partition: ack.Partition, Offset: ack.Offset}, err
 }
 
 func pauseCron(a admin, in *cronPath) (withContent[cronSchedule], error) {

@@ -48,3 +48,23 @@ func TestAScheduleIsOwnedByItsCaller(t *testing.T) {
 		root.ok("GET /v1/topics/jobs/cron").has("schedules.0.owner", "app").has("schedules.0.fired", "0")
 	})
 }
+
+func TestAScheduleRunsNowAndStaysAsItIs(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const tick = " /v1/topics/jobs/cron/tick"
+		a.topic("jobs", 8)
+		// An ID among the headers must not make a run a duplicate of another.
+		a.ok("PUT"+tick, `{"every":"10s","value":"run","headers":{"x-message-id":"same"},"priority":"high"}`)
+		testenv.Sleep(3 * time.Second)
+		partition := a.ok("POST"+tick+"/run").has("offset", "0").get("partition")
+		a.ok("GET"+tick).has("fired", "0").has("next_times.0", "2000-01-01T00:00:10Z")
+		testenv.Sleep(8 * time.Second)
+		a.ok("POST" + tick + "/pause")
+		a.ok("POST"+tick+"/run").has("partition", partition).has("offset", "2")
+		a.ok("GET"+tick).has("fired", "1").has("paused", "true")
+		a.ok("GET /v1/topics/jobs/messages").has("*.value", "run run run").has("*.lane", "high high high").
+			has("*.headers.1.value", "tick tick tick").
+			has("*.headers.2.value", "2000-01-01T00:00:03Z 2000-01-01T00:00:10Z 2000-01-01T00:00:11Z")
+		a.do("POST /v1/topics/jobs/cron/missing/run").problem(404, "UNKNOWN_CRON", "missing")
+	})
+}

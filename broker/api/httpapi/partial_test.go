@@ -54,7 +54,7 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		a.ok("GET /v1/groups/g/activity").has("lag", "2").has("incomplete", "true")
 		a.ok("GET /v1/overview").has("queues.*.state", "unavailable").has("groups.*.state", "unavailable")
 		for _, path := range []string{queue, topic + "/queues", queue + "/messages", queue + "/flows", queue + "/finished", topic + "/delayed", topic + "/delayed/messages",
-			topic + "/open-transactions", topic + "/trace?key=k", topic + "/trace?partition=0&offset=0"} {
+			topic + "/keys", topic + "/open-transactions", topic + "/trace?key=k", topic + "/trace?partition=0&offset=0"} {
 			a.do("GET"+path).problem(503, "NO_QUORUM", "leader")
 		}
 		// These do not reach the partition.

@@ -78,6 +78,7 @@ class AsyncClient:
     filter_backlog = _on_thread(Client.filter_backlog)
     ensure_schedule = _on_thread(Client.ensure_schedule)
     list_schedules = _on_thread(Client.list_schedules)
+    run_schedule = _on_thread(Client.run_schedule)
     delete_schedule = _on_thread(Client.delete_schedule)
     describe_queue = _on_thread(Client.describe_queue)
     pause_queue = _on_thread(Client.pause_queue, waits=True)

@@ -305,6 +305,11 @@ class Client:
         """Returns the topic's recurring messages, in the order of their names."""
         return list(_admin.list_schedules(self._session().http, topic))
 
+    def run_schedule(self, topic: str, name: str) -> Published:
+        """Publishes a recurring message once, now. The schedule may be paused, and it does not change."""
+        answer = self.request("POST", topic_path(topic, "cron", name, "run"))
+        return Published(answer["partition"], answer["offset"])
+
     def delete_schedule(self, topic: str, name: str, *, revision: int | None = None) -> bool:
         """Deletes a recurring message, and returns False if there is none.
 

@@ -80,6 +80,15 @@ class Admin(unittest.TestCase):
             self.assertEqual(self.client.ensure_schedule(self.topic, "never", cron="@yearly", revision=1), 2)
         self.assertEqual([self.client.delete_schedule(self.topic, "b") for _ in range(2)], [True, False])
 
+    def test_a_schedule_runs_now(self) -> None:
+        self.client.ensure_schedule(self.topic, "close", "month", cron="@yearly")
+        published = self.client.run_schedule(self.topic, "close")
+        (message,) = self.client.read(self.topic).messages
+        self.assertEqual((message.partition, message.offset), (published.partition, published.offset))
+        self.assertIn("x-cron-time", message.headers)
+        with self.assertRaisesRegex(MillraceError, "UNKNOWN_CRON"):
+            self.client.run_schedule(self.topic, "missing")
+
     def test_all_pages_of_schedules_are_listed(self) -> None:
         names = [f"s{i:03}" for i in range(101)]
         for name in names:

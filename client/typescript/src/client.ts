@@ -264,6 +264,12 @@ export class Client {
     return admin.listSchedules(this.#http, topic, signal);
   }
 
+  /** Publishes a recurring message once, now. The schedule may be paused, and it does not change. */
+  async runSchedule(topic: string, name: string, { signal, ...rest }: Abortable = {}): Promise<Position> {
+    refuseUnknown(rest);
+    return (await this.request('POST', topicPath(topic, 'cron', name, 'run'), {}, { signal })) as Position;
+  }
+
   /**
    * Deletes a recurring message, and returns false if there is none. With `revision`, lower revisions cannot create it
    * again, and false can also mean that a higher one keeps it.

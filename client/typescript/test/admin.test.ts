@@ -70,6 +70,16 @@ await test('schedules have times and revisions', async () => {
   assert.deepEqual([await client.deleteSchedule('recurring', 'b'), await client.deleteSchedule('recurring', 'b')], [true, false]);
 });
 
+await test('a schedule runs now', async () => {
+  await client.ensureTopic('tried');
+  await client.ensureSchedule('tried', 'close', 'month', { cron: '@yearly' });
+  const published = await client.runSchedule('tried', 'close');
+  const [message] = (await client.read('tried')).messages;
+  assert.deepEqual(published, { partition: message?.partition, offset: message?.offset });
+  assert.equal(message?.headers['x-cron-name'], 'close');
+  await assert.rejects(client.runSchedule('tried', 'missing'), { code: 'UNKNOWN_CRON' });
+});
+
 await test('all pages of schedules are listed', async () => {
   await client.ensureTopic('pages');
   await Promise.all(Array.from({ length: 101 }, (_, i) => client.ensureSchedule('pages', `s${i}`, '', { cron: '@yearly' })));

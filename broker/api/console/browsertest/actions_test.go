@@ -198,6 +198,10 @@ func schedules(t *testing.T, b *browser, c *client.Client) {
 	require.NoError(t, err)
 	require.Equal(t, []any{nightly.Zone, nightly.Key, nightly.Value, nightly.Headers}, []any{info.Zone, info.Key, info.Value, info.Headers})
 
+	b.click("tr:last-child button", "Run now")
+	b.click("dialog button", "Run")
+	b.see("body", "Published payments/")
+
 	b.click("td button", "Edit")
 	b.enter("value", "weekly")
 	b.click("dialog button", "Save")

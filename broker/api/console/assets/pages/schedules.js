@@ -1,7 +1,7 @@
 // The recurring schedules of all topics.
 import { path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table } from '../dom.js';
-import { count, plural, relative, time } from '../format.js';
+import { address, count, plural, relative, time } from '../format.js';
 import { content } from '../message.js';
 import { unreadable } from '../partial.js';
 
@@ -41,6 +41,15 @@ async function edit(view, target) {
     title: 'Edit the schedule', confirm: 'Save', body: [body, muted('Its headers and a pause are kept. A change makes you its owner.')],
     submit: async () => (await send('PUT', target, Object.assign(definition(await view.get(target)), ...changed.map(of => of())))).schedule,
   });
+}
+
+async function runNow(s) {
+  const published = await ask({
+    title: `Run ${s.name} now`, confirm: 'Run',
+    body: note(`This publishes its message to ${s.topic} once. The schedule does not change.`),
+    submit: () => send('POST', `${targetOf(s)}/run`, {}),
+  });
+  if (published) notify(`Published ${address({ topic: s.topic, ...published })}.`);
 }
 
 const detail = s => {
@@ -104,8 +113,10 @@ export async function schedulesPage(view) {
   };
   const buttons = s => {
     const denied = rights.get(s.topic)?.('topic', 'write');
+    const deniedMessage = denied ?? (hasMessage(s) ? undefined : 'read');
     return actions(button(s.paused ? 'Resume' : 'Pause', change(s, () => send('POST', `${targetOf(s)}/${s.paused ? 'resume' : 'pause'}`, {})), { denied }),
-      button('Edit', change(s, () => edit(view, targetOf(s))), { denied: denied ?? (hasMessage(s) ? undefined : 'read') }));
+      button('Edit', change(s, () => edit(view, targetOf(s))), { denied: deniedMessage }),
+      button('Run now', () => runNow(s), { denied: deniedMessage }));
   };
   const columns = [['Schedule', s => s.name], ['Topic', s => link(path`/topics/${s.topic}`, s.topic)], ['When', s => [mono(s.cron), ' ', !s.cron.startsWith('@every') && muted(s.zone)], 'wide'],
     ['State', s => (s.paused ? badge('paused', 'warn') : s.problem ? badge('blocked', 'bad') : badge('active', 'good'))],

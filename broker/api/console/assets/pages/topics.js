@@ -6,6 +6,7 @@ import { atLeast, omitted, outageOf, unreadable } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { groupList } from './groups.js';
+import { keyList } from './keys.js';
 import { messageList, publishMessage } from './messages.js';
 import { notices } from './overview.js';
 import { queueList } from './queues.js';
@@ -110,6 +111,7 @@ export async function topicPage(view, name, tab = '') {
   const views = [
     ['', 'Messages', () => messageList(view, name, lacks)],
     ['partitions', 'Partitions', () => partitionList(view, name)],
+    ['keys', 'Keys', () => keyList(view, name)],
     ['queues', 'Queues', () => queueList(view, `${target}/queues`, { partial: true })],
     ['groups', 'Consumer groups', () => groupList(view, { topic: name })],
     ['transactions', 'Transactions', () => transactionList(view, name)],
