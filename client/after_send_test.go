@@ -78,7 +78,8 @@ func TestAfterSendSeesEachWayToPublishOnce(t *testing.T) {
 			return &b
 		}
 		// Each way returns what its sender learns. Without a callback, that includes the result of Flush.
-		withCallback := func(publish func(done func(client.Ack, error)) error) (result error) {
+		type callback = func(client.Ack, error)
+		withCallback := func(publish func(callback) error) (result error) {
 			err := publish(func(_ client.Ack, err error) { result = err })
 			require.NoError(t, p.Flush(ctx))
 			return errors.Join(err, result)
@@ -93,16 +94,22 @@ func TestAfterSendSeesEachWayToPublishOnce(t *testing.T) {
 				return err
 			},
 			"Async": func(topic string) error {
-				return withCallback(func(done func(client.Ack, error)) error { return p.Async(message(topic), done) })
+				return withCallback(func(done callback) error { return p.Async(message(topic), done) })
 			},
 			"AsyncBatch": func(topic string) error {
-				return withCallback(func(done func(client.Ack, error)) error { return p.AsyncBatch(topic, 0, batch(), done) })
+				return withCallback(func(done callback) error { return p.AsyncBatch(topic, 0, batch(), done) })
 			},
-			"Async, Flush":      func(topic string) error { return errors.Join(p.Async(message(topic), nil), p.Flush(ctx)) },
-			"AsyncBatch, Flush": func(topic string) error { return errors.Join(p.AsyncBatch(topic, 0, batch(), nil), p.Flush(ctx)) },
-			"SendAtomic":        func(topic string) error { return p.SendAtomic(ctx, message(topic)) },
+			"Async, Flush": func(topic string) error {
+				return errors.Join(p.Async(message(topic), nil), p.Flush(ctx))
+			},
+			"AsyncBatch, Flush": func(topic string) error {
+				return errors.Join(p.AsyncBatch(topic, 0, batch(), nil), p.Flush(ctx))
+			},
+			"SendAtomic": func(topic string) error { return p.SendAtomic(ctx, message(topic)) },
 		}
-		outcomes := map[string]error{"t": nil, "missing": protocol.UnknownTopic, "vetoed": errVetoed, "b a d": protocol.BadName}
+		outcomes := map[string]error{
+			"t": nil, "missing": protocol.UnknownTopic, "vetoed": errVetoed, "b a d": protocol.BadName,
+		}
 		for name, publish := range ways {
 			for topic, want := range outcomes {
 				require.ErrorIs(t, publish(topic), want, "%s to %s", name, topic)
@@ -163,10 +170,11 @@ func TestAfterSendSeesTransactionsAndEndsOfJobs(t *testing.T) {
 func TestAfterSendNeedsARunningInterceptor(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var kept context.Context
-		c := testenv.Start(t).Client(client.InterceptSends(func(ctx context.Context, m client.Message) (client.Message, error) {
+		keep := func(ctx context.Context, m client.Message) (client.Message, error) {
 			kept = ctx
 			return m, nil
-		}))
+		}
+		c := testenv.Start(t).Client(client.InterceptSends(keep))
 		_, err := producer(t, c).Send(t.Context(), client.Message{Topic: "t"})
 		require.NoError(t, err)
 		require.False(t, client.AfterSend(kept, func(client.Ack, error) {}))

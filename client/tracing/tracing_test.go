@@ -57,25 +57,25 @@ func TestTraceLeadsThroughARetryToAnEmittedEvent(t *testing.T) {
 			return nil
 		})
 
-		create, attempts := only(t, recorder, "create orders"), named(recorder, "process orders")
+		send, attempts := only(t, recorder, "send orders"), named(recorder, "process orders")
 		require.Len(t, attempts, 2)
-		requireChild(t, only(t, recorder, "request"), create)
-		requireChild(t, create, attempts[0])
-		requireChild(t, create, attempts[1])
-		requireChild(t, attempts[1], only(t, recorder, "create invoices"))
-		requireChild(t, only(t, recorder, "create invoices"), only(t, recorder, "process invoices"))
+		requireChild(t, only(t, recorder, "request"), send)
+		requireChild(t, send, attempts[0])
+		requireChild(t, send, attempts[1])
+		requireChild(t, attempts[1], only(t, recorder, "send invoices"))
+		requireChild(t, only(t, recorder, "send invoices"), only(t, recorder, "process invoices"))
 		require.Equal(t, "acme", received)
 
-		require.Equal(t, trace.SpanKindProducer, create.SpanKind())
+		require.Equal(t, trace.SpanKindProducer, send.SpanKind())
 		require.Equal(t, trace.SpanKindConsumer, attempts[1].SpanKind())
-		require.Equal(t, create.SpanContext().SpanID(), attempts[1].Links()[0].SpanContext.SpanID())
+		require.Equal(t, send.SpanContext().SpanID(), attempts[1].Links()[0].SpanContext.SpanID())
 		require.Equal(t, sdktrace.Status{Code: codes.Error, Description: "database is down"}, attempts[0].Status())
 		require.Zero(t, attempts[1].Status())
 		attributes := attributesOf(attempts[1])
 		require.Contains(t, attributes, "messaging.millrace.offset")
 		delete(attributes, "messaging.millrace.offset")
 		require.Equal(t, map[string]any{
-			"messaging.system":                        "millrace",
+			"messaging.system.name":                   "millrace",
 			"messaging.operation.name":                "process",
 			"messaging.operation.type":                "process",
 			"messaging.destination.name":              "orders",

@@ -46,7 +46,8 @@ func TestCronRunPublishesTheMessageNow(t *testing.T) {
 		must(t, b, "", "topics", "create", "jobs", "-p", "1")
 		must(t, b, "", "cron", "set", "jobs", "close", "@monthly", "month", "-k", "k")
 		require.Equal(t, "published close as jobs/0@0\n", must(t, b, "", "cron", "run", "jobs", "close"))
-		require.Equal(t, "k month\n", must(t, b, "", "consume", "jobs", "--from", "start", "--to", "end", "-f", `%k %s\n`))
+		stored := must(t, b, "", "consume", "jobs", "--from", "start", "--to", "end", "-f", `%k %s\n`)
+		require.Equal(t, "k month\n", stored)
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "cron", "run", "jobs", "missing").code)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -43,12 +44,13 @@ var (
 	anyUser = need{}
 
 	topicWriter  = need{what: "PRODUCE", rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, pathValue("topic")}}}
+	topicReader  = onTopic(protocol.OpSubscribe)
 	someWriter   = need{what: protocol.OpTransact.String(), rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, nil}}}
 	queueReader  = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
 	queueSettler = need{what: queueReader.what, rights: queueReader.rights, settles: true}
 
 	// Running a schedule reads its message and publishes that.
-	cronRunner = need{what: topicWriter.what, rights: append(onTopic(protocol.OpSubscribe).rights, topicWriter.rights...)}
+	cronRunner = need{what: topicWriter.what, rights: slices.Concat(topicReader.rights, topicWriter.rights)}
 
 	// A complete declaration that changes nothing only describes the topic.
 	topicAlterer  = onTopic(protocol.OpTopicAlter)

@@ -14,8 +14,11 @@ import (
 
 const getKeys = "GET /v1/topics/t/keys"
 
-// runWithKeys runs a test with the topic t. put publishes n messages of a size at one moment.
-func runWithKeys(t *testing.T, test func(a *api, c *client.Client, put func(partition uint32, key []byte, n, size int))) {
+// putKeys publishes n messages of a size at one moment.
+type putKeys func(partition uint32, key []byte, n, size int)
+
+// runWithKeys runs a test with the topic t.
+func runWithKeys(t *testing.T, test func(*api, *client.Client, putKeys)) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		a, c := serve(t, b), b.Client()
@@ -33,10 +36,10 @@ func runWithKeys(t *testing.T, test func(a *api, c *client.Client, put func(part
 }
 
 func TestBusiestKeysCoverOnePeriodInUnevenPartitions(t *testing.T) {
-	runWithKeys(t, func(a *api, _ *client.Client, put func(uint32, []byte, int, int)) {
+	runWithKeys(t, func(a *api, _ *client.Client, put putKeys) {
 		a.ok(getKeys).has("keys", "[]").has("messages", "0")
-		put(3, []byte("yesterday"), 5000, 1)
-		testenv.Sleep(24 * time.Hour)
+		put(3, []byte("earlier"), 5000, 1)
+		testenv.Sleep(time.Minute)
 		for range 20 {
 			put(0, []byte("loud"), 90, 1)
 			put(1, []byte("quiet"), 6, 1)
@@ -46,14 +49,14 @@ func TestBusiestKeysCoverOnePeriodInUnevenPartitions(t *testing.T) {
 		a.ok(getKeys+"?last=1000").has("keys.*.key", "loud quiet").has("keys.*.share", "0.9 0.06").
 			has("keys.*.partition", "0 1").has("messages", "1000").has("without_key", "40").has("estimated", "false")
 		a.ok(getKeys+"?last=50").has("keys.*.messages", "45 3").has("without_key", "2")
-		a.ok(getKeys+"?limit=1").has("keys.*.key", "yesterday").has("messages", "7000").has("distinct", "3")
+		a.ok(getKeys+"?limit=1").has("keys.*.key", "earlier").has("messages", "7000").has("distinct", "3")
 		a.do(getKeys+"?last=100001").problem(400, "BAD_REQUEST", "last")
 		a.do("GET /v1/topics/missing/keys").problem(404, "UNKNOWN_TOPIC", "missing")
 	})
 }
 
 func TestBusiestKeysMayBeBinaryEmptyOrLong(t *testing.T) {
-	runWithKeys(t, func(a *api, c *client.Client, put func(uint32, []byte, int, int)) {
+	runWithKeys(t, func(a *api, c *client.Client, put putKeys) {
 		long := "x" + strings.Repeat("é", 1000)
 		put(0, []byte{0xff}, 4, 1)
 		put(0, []byte(long+"a"), 3, 1)
@@ -66,7 +69,7 @@ func TestBusiestKeysMayBeBinaryEmptyOrLong(t *testing.T) {
 }
 
 func TestBusiestKeysOfLargeMessagesAreEstimated(t *testing.T) {
-	runWithKeys(t, func(a *api, _ *client.Client, put func(uint32, []byte, int, int)) {
+	runWithKeys(t, func(a *api, _ *client.Client, put putKeys) {
 		put(0, []byte("small"), 9900, 1)
 		put(1, []byte("large"), 100, 32<<10) // its share of the bytes to read is 655 KiB
 		a.ok(getKeys).has("keys.*.messages", "9900 100").has("estimated", "true")

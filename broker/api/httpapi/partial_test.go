@@ -41,6 +41,7 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 			{queue + "/messages?partial=true&after=s/0@7", "messages.*.partition", "1 2"},
 			{topic + "/delayed?partial=true", "waiting", "2"},
 			{topic + "/delayed/messages?partial=true", "messages.*.partition", "1 2"},
+			{topic + "/keys?partial=true&last=1", "keys.*.key", "k"},
 			{topic + "/schema", "violations", "0"},
 			{topic + "/trace?partial=true&key=k", "truncated", "false"},
 		} {
@@ -54,7 +55,8 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		a.ok("GET /v1/groups/g/activity").has("lag", "2").has("incomplete", "true")
 		a.ok("GET /v1/overview").has("queues.*.state", "unavailable").has("groups.*.state", "unavailable")
 		for _, path := range []string{queue, topic + "/queues", queue + "/messages", queue + "/flows", queue + "/finished", topic + "/delayed", topic + "/delayed/messages",
-			topic + "/keys", topic + "/open-transactions", topic + "/trace?key=k", topic + "/trace?partition=0&offset=0"} {
+			topic + "/keys",
+			topic + "/open-transactions", topic + "/trace?key=k", topic + "/trace?partition=0&offset=0"} {
 			a.do("GET"+path).problem(503, "NO_QUORUM", "leader")
 		}
 		// These do not reach the partition.

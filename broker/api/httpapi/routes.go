@@ -112,7 +112,7 @@ func routes() []*route {
 				"If that removes messages, the field removal says how many.", withClient(alterTopic)),
 			newRoute("DELETE "+topic, "deleteTopic", onTopic(protocol.OpTopicDelete), "Delete a topic with its messages and queues", withClient(deleteTopic)),
 			newRoute("GET "+topic+"/backlog", "getBacklog", onTopic(protocol.OpTopicBacklog), "Show the backlog that max_backlog limits", withClient(getBacklog)),
-			newRoute("GET "+topic+"/keys", "listBusiestKeys", onTopic(protocol.OpSubscribe), "Name the busiest keys\n"+
+			newRoute("GET "+topic+"/keys", "listBusiestKeys", topicReader, "Name the busiest keys\n"+
 				"The sample is the topic's latest messages, from the same period in all partitions. "+
 				"A request reads about 64 MiB at most.", withPartial(listBusiestKeys)),
 			newRoute("GET "+topic+"/open-transactions", "listOpenTransactions", onTopic(protocol.OpProducerList), "List the open transactions that readers wait for\n"+

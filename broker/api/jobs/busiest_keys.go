@@ -190,8 +190,10 @@ func (k *keyCounter) read(ctx context.Context, cl *client.Client, topic string, 
 	var seen []int // indexes in k.keys
 	var size uint64
 	weight := 1.0
-	for record, err := range cl.Read(ctx, topic, client.OfPartition(r.partition), client.From(protocol.At(r.from)),
-		client.Until(protocol.At(r.to)), client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead)) {
+	records := cl.Read(ctx, topic, client.OfPartition(r.partition),
+		client.From(protocol.At(r.from)), client.Until(protocol.At(r.to)),
+		client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead))
+	for record, err := range records {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue
 		}

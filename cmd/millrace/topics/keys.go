@@ -37,6 +37,9 @@ var Keys = cli.Command{
 		cli.CountVar(fs, &limit, "limit", 10, "show `N` keys, at most 100")
 		cli.Alias(fs, "n", "limit")
 		return func(ctx context.Context, c *cli.Call) error {
+			if last > jobs.MaxKeySample || limit > jobs.MaxKeys {
+				return cli.Usagef("topics keys: --last is at most %d, and --limit %d", jobs.MaxKeySample, jobs.MaxKeys)
+			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				view, err := manage.AvailabilityOf(ctx, cl, c.Args[0])
 				if err != nil {
