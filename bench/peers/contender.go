@@ -39,6 +39,7 @@ type contender struct {
 	handled   int // messages that workers have finished
 	group     *shareGroup
 	audience  audience
+	totals    *totals
 	bulk      *contender // the neighbor of a quiet topic
 	bulkRate  float64    // messages per second that it reached in the last turn
 	closers   []func(context.Context) error

@@ -50,6 +50,9 @@ func (f franz) create(ctx context.Context, topic string) error {
 	if f.fsync {
 		t.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "flush.messages", Value: new("1")}}
 	}
+	if f.workload.compacted {
+		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: "cleanup.policy", Value: new("compact")})
+	}
 	request := kmsg.NewPtrCreateTopicsRequest()
 	request.Topics = append(request.Topics, t)
 	response, err := ask(ctx, f, request.RequestWith)
@@ -130,6 +133,10 @@ func (f franz) count(ctx context.Context, topic string) (n int, err error) {
 }
 
 func (f franz) read(ctx context.Context, topic string, n int, see func([]byte)) error {
+	return f.readRecords(ctx, topic, n, func(r *kgo.Record) { see(r.Value) })
+}
+
+func (f franz) readRecords(ctx context.Context, topic string, n int, see func(*kgo.Record)) error {
 	c, err := f.open(kgo.ConsumeTopics(topic))
 	if err != nil {
 		return err
@@ -140,7 +147,7 @@ func (f franz) read(ctx context.Context, topic string, n int, see func([]byte)) 
 		if err := fetches.Err(); err != nil {
 			return err
 		}
-		fetches.EachRecord(func(r *kgo.Record) { see(r.Value) })
+		fetches.EachRecord(see)
 		n -= fetches.NumRecords()
 	}
 	return nil

@@ -46,6 +46,9 @@ func (m native) create(ctx context.Context, topic string) error {
 	if m.workload.deflate {
 		options = append(options, client.TopicCompress(true))
 	}
+	if m.workload.compacted {
+		options = append(options, client.TopicCleanup(protocol.CleanupCompact))
+	}
 	if m.workload.written {
 		options = append(options, client.TopicDurability(protocol.LevelWritten))
 	}

@@ -107,8 +107,11 @@ func (c *contender) connectPaced(ctx context.Context) error {
 		return err
 	}
 	epoch := time.Now()
+	read := func(ctx context.Context, see func([]byte)) error {
+		return c.driver.read(ctx, c.topic, math.MaxInt, see)
+	}
 	for range max(1, c.readers) {
-		if err := c.addReader(ctx, epoch); err != nil {
+		if err := c.addReader(ctx, epoch, read); err != nil {
 			return err
 		}
 	}
@@ -116,14 +119,14 @@ func (c *contender) connectPaced(ctx context.Context) error {
 }
 
 // addReader starts a consumer that runs until the topic is closed, and waits until it has read the stored messages.
-func (c *contender) addReader(ctx context.Context, epoch time.Time) error {
+func (c *contender) addReader(ctx context.Context, epoch time.Time, read func(ctx context.Context, see func([]byte)) error) error {
 	a := &arrivals{epoch: epoch, complete: make(chan struct{}, 1), ended: make(chan struct{})}
 	a.expect(c.sent())
 	c.audience = append(c.audience, a)
 	reading, stop := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {
 		defer close(a.ended)
-		a.err = c.driver.read(reading, c.topic, math.MaxInt, a.see)
+		a.err = read(reading, a.see)
 	}()
 	c.onClose(func(context.Context) error {
 		stop()

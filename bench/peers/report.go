@@ -141,7 +141,7 @@ func (r report) table() string {
 		w.WriteString(r.rates())
 	}
 	notes := slices.Concat(r.notes("Bytes stored per message", storedBytes), r.notes("Bulk messages per second", bulkRate),
-		r.checkpoints(), r.memory(1), r.memory(3), r.coldRows())
+		r.notes("Database transactions in a turn", databaseTransactions), r.checkpoints(), r.memory(1), r.memory(3), r.coldRows())
 	if len(notes) > 0 {
 		w.WriteString("\n- " + strings.Join(notes, "\n- ") + "\n")
 	}

@@ -10,6 +10,8 @@ func p99Millis(t Turn) float64  { return 1000 * t.Latency.P99.Seconds() }
 func p999Millis(t Turn) float64 { return 1000 * t.Latency.P999.Seconds() }
 func bulkRate(t Turn) float64   { return t.BulkRate }
 
+func databaseTransactions(t Turn) float64 { return float64(t.Transactions) }
+
 // latencies returns a table with a line for each side of each row.
 func (r report) latencies() string {
 	lines := [][]string{{"load", "server", "msg/s reached", "p50, ms", "p99, ms", "p99.9, ms", "ratio of p99"}}

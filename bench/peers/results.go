@@ -34,16 +34,17 @@ type Printed struct {
 
 // Turn is one measurement of one side.
 type Turn struct {
-	Load        Speed         `json:"load,omitzero"`
-	Read        Speed         `json:"read,omitzero"`
-	Stored      float64       `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
-	Gap         time.Duration `json:"gap_ns,omitempty"`       // the longest wait around a fault, instead of Load
-	Latency     Latency       `json:"latency,omitzero"`
-	BulkRate    float64       `json:"bulk_rate,omitempty"`   // messages per second beside a quiet topic
-	Checkpoints int           `json:"checkpoints,omitempty"` // of millrace's journal in the measured time, summed over the nodes
-	Compiling   float64       `json:"compiling,omitempty"`   // the share of the JIT compiler in Kafka's CPU time
-	BrokerPeak  int64         `json:"broker_peak_bytes"`     // resident memory since the start, summed over the nodes
-	GatewayPeak int64         `json:"gateway_peak_bytes,omitempty"`
+	Load         Speed         `json:"load,omitzero"`
+	Read         Speed         `json:"read,omitzero"`
+	Stored       float64       `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
+	Gap          time.Duration `json:"gap_ns,omitempty"`       // the longest wait around a fault, instead of Load
+	Latency      Latency       `json:"latency,omitzero"`
+	BulkRate     float64       `json:"bulk_rate,omitempty"`    // messages per second beside a quiet topic
+	Transactions int           `json:"transactions,omitempty"` // in the consumer's database
+	Checkpoints  int           `json:"checkpoints,omitempty"`  // of millrace's journal in the measured time, summed over the nodes
+	Compiling    float64       `json:"compiling,omitempty"`    // the share of the JIT compiler in Kafka's CPU time
+	BrokerPeak   int64         `json:"broker_peak_bytes"`      // resident memory since the start, summed over the nodes
+	GatewayPeak  int64         `json:"gateway_peak_bytes,omitempty"`
 }
 
 // Speed is a rate and its cost.

@@ -29,6 +29,8 @@ func allTables() []table {
 		table{name: "latency", rows: latencyRows()}.publish(),
 		{name: "java", rows: javaRows(), turns: 5, turnTime: 1500 * time.Millisecond},
 		{name: "latency-more", rows: moreLatencyRows(), turns: 5, turnTime: longTurn},
+		{name: "groups", rows: groupRows(), turns: 5, turnTime: 1500 * time.Millisecond},
+		{name: "groups-live", rows: groupLatencyRows(), turns: 5, turnTime: publishedTurnTime},
 		{name: "distance", rows: distanceRows(), turns: 5, turnTime: 1500 * time.Millisecond},
 		{name: "kafka-more", rows: moreKafkaRows(), turns: 5, turnTime: kafkaTurn},
 		{name: "kafka-cluster", rows: kafkaClusterRows(), turns: 5, turnTime: kafkaTurn},

@@ -114,6 +114,25 @@ func TestPacedSecureAndCommandRowsRun(t *testing.T) {
 	}
 }
 
+// This build's gateway stands in for Kafka. Each load fails unless it gets every message.
+func TestGroupRowsRun(t *testing.T) {
+	r := testRun(t)
+	r.turns = 1
+	r.startKafka = func(ctx context.Context, w workload) (*server, error) { return r.startOneProcess(ctx, w, "") }
+	tables := smallTables(t, "backlog-100-singles,table")
+	for i := range tables[0].rows {
+		tables[0].rows[i].messages = 100
+	}
+	if err := r.measureAll(t.Context(), tables); err != nil {
+		t.Fatal(err)
+	}
+	var text strings.Builder
+	if err := printReport(&text, r.results, tables); err != nil {
+		t.Fatal(err)
+	}
+	requireAll(t, text.String(), "published singly", "a million keys", "| ≥ 2.5 |")
+}
+
 // These rows need neither Kafka nor NATS if only their other sides run.
 func TestJobFanOutAndCommandRowsRun(t *testing.T) {
 	r := testRun(t)

@@ -48,12 +48,13 @@ type workload struct {
 	keys       int // number of distinct keys; 0 = each message has its own, or none on one partition
 	handlers   int // of each Go client that works a queue; 0 = one
 	readers    int // consumers of a paced load, each with its own connection and every message; 0 = one
-	messages   int // of one `millrace bench`; 0 = according to the length of a turn
+	messages   int // of a group's backlog, or of one `millrace bench`, where 0 = according to the length of a turn
 
 	roundTrip time.Duration // added between the Go client or franz-go and the server; not with TLS
 
 	lz4          bool
 	deflate      bool
+	compacted    bool
 	tls          bool
 	secure       bool // a cluster with TLS on every link, and SCRAM for clients
 	written      bool // acknowledged before fsync
