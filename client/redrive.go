@@ -83,7 +83,7 @@ type RedriveStats struct {
 	Cancelled uint64 // cancelled jobs and steps of cancelled flows, which remain dead letters
 }
 
-// Redrive returns each dead letter to the queue that failed it, whatever that queue's filter is. The topic's other queues,
+// Redrive returns each dead letter to the queue or group that failed it, whatever its filter is. The topic's other queues,
 // groups and readers do not get the copy. It is published to the original partition, with the key, value, headers and
 // lane, and the counter header x-redriven unless that would make the message too large. If the partition no longer
 // exists, one is chosen as for a new message.
@@ -156,6 +156,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.finished = make(chan struct{}, r.window)
 	r.producers, r.queues = make(map[producerKind]*Producer), make(map[[2]string]describedQueue)
 	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
+	r.groups = make(map[[2]string]error)
 	r.keysInFlight = make(map[string]*Producer)
 	r.cancelled = jobtrack.NewRedriveChecker(c, time.Now)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
@@ -209,6 +210,7 @@ type redrive struct {
 	targets      map[string]redriveTarget // by topic
 	producers    map[producerKind]*Producer
 	queues       map[[2]string]describedQueue // by topic and name
+	groups       map[[2]string]error          // by topic and name: the results of checkGroup
 	queuesOfInto func() ([]describedQueue, error)
 	keysInFlight map[string]*Producer // by key: the producer that sent the last copy with it
 	sent         uint64

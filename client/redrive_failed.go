@@ -26,7 +26,7 @@ func queueOfLetter(letter *Record) string {
 	return string(name)
 }
 
-// addressee is the queue that a copy is meant for. The broker either gives it the copy or refuses that, so the checks in
+// addressee is the queue or group that a copy is meant for. The broker either gives it the copy or refuses that, so the checks in
 // this file only serve dry runs and advice. The zero value names no queue.
 type addressee struct {
 	mark protocol.RedriveMark
@@ -41,6 +41,8 @@ func (a addressee) markFrame(p *protocol.Prelude) {
 		p.RedriveOnlyFor(a.name)
 	case protocol.MarkAllAndName:
 		p.RedriveFor(a.name)
+	case protocol.MarkOnlyGroup:
+		p.RedriveToGroup(a.name)
 	}
 }
 
@@ -83,6 +85,9 @@ func (q describedQueue) accepts(m *Message) bool {
 func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (addressee, error) {
 	if r.o.Into != "" {
 		return r.addresseeInto(m, letter)
+	}
+	if group := groupOfLetter(letter); group != "" {
+		return addressee{mark: protocol.MarkOnlyGroup, name: group}, r.checkGroup(ctx, m.Topic, group)
 	}
 	name := queueOfLetter(letter)
 	if name == "" {

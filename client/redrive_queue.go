@@ -22,15 +22,19 @@ func (q *Queue) Redrive(ctx context.Context, o RedriveOptions) (RedriveStats, er
 	if deadLetters == protocol.NoDeadLetter {
 		return RedriveStats{}, nil
 	}
-	// The topic and its queue are created for the first letter.
-	_, err = q.c.DescribeSubscription(ctx, deadLetters, DeadLetterSubscription)
-	if errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription) {
+	if q.c.lacksLetterQueue(ctx, deadLetters) {
 		return RedriveStats{}, nil
 	}
 	chosen := o.Filter
 	o.Filter = func(letter *Record) bool { return q.failed(letter) && (chosen == nil || chosen(letter)) }
 	o.OnlyFailed = true
 	return q.c.Redrive(ctx, deadLetters, o)
+}
+
+// lacksLetterQueue reports that a dead-letter topic or its queue is missing. They are created for the first letter.
+func (c *Client) lacksLetterQueue(ctx context.Context, deadLetters string) bool {
+	_, err := c.DescribeSubscription(ctx, deadLetters, DeadLetterSubscription)
+	return errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownSubscription)
 }
 
 // failed reports whether a dead letter is one of this queue. Queues of several topics can share a name and a dead-letter

@@ -57,6 +57,9 @@ const (
 	OpGroupCall      Opcode = 0x49
 	OpGroupInspect   Opcode = 0x4A
 
+	OpGroupFailing    Opcode = 0x4C
+	OpGroupDeadLetter Opcode = 0x4D
+
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51
 	OpPeek               Opcode = 0x52

@@ -3,12 +3,13 @@ package protocol
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 
 	"github.com/cespare/xxhash/v2"
 )
 
 // RunRedrive is the flag of a PRODUCE run in which every frame is for one subscription, as Prelude.RedriveTo or
-// Prelude.RedriveOnlyFor sets. It needs the right to read the queue dead-letters.
+// Prelude.RedriveOnlyFor sets, or for one group. It needs the right to read the queue dead-letters.
 const RunRedrive uint32 = 1
 
 // RunRedriveAll is the flag of a PRODUCE run in which every frame names a subscription, as Prelude.RedriveFor sets. It
@@ -24,14 +25,20 @@ const (
 	MarkOnlyGeneration             // see Prelude.RedriveTo
 	MarkOnlyName                   // see Prelude.RedriveOnlyFor
 	MarkAllAndName                 // see Prelude.RedriveFor
+	MarkOnlyGroup                  // see Prelude.RedriveToGroup; it needs metadata level 9
 )
 
-// A ticket that names a subscription has one of these values in its top bits, and the hash of the name in the others.
+// A ticket that names a subscription or a group has one of these values in its top bits, and the hash of the name in
+// the others.
 const (
 	nameHashBits = 59
 	allAndName   = 0b10
 	onlyName     = 0b11
+	onlyGroup    = 0b101
 )
+
+// noGeneration is a generation that no subscription has.
+const noGeneration = math.MaxUint32
 
 // redriveTicket is set in a ticket that holds the generation of a subscription. No log index is that large.
 const redriveTicket = 1 << 61
@@ -45,8 +52,25 @@ func (p *Prelude) RedriveTo(generation uint32) {
 	p.Flags, p.Ticket = p.Flags|FlagTicket, redriveTicket|uint64(generation)
 }
 
-// RedrivenTo returns what RedriveTo set.
+// RedriveToGroup addresses the frame to a consumer group. Subscriptions, stream readers and other groups skip it.
+func (p *Prelude) RedriveToGroup(group string) {
+	p.Flags, p.Ticket = p.Flags|FlagTicket, nameTicket(onlyGroup, group)
+}
+
+// RedrivenToGroup reports whether RedriveToGroup has addressed the frame to that group.
+func (p *Prelude) RedrivenToGroup(group string) bool {
+	return p.forGroup() && p.Ticket == nameTicket(onlyGroup, group)
+}
+
+func (p *Prelude) forGroup() bool {
+	return p.Flags&FlagTicket != 0 && p.Ticket>>nameHashBits == onlyGroup
+}
+
+// RedrivenTo returns what RedriveTo set. A frame for a group has a generation that no subscription has.
 func (p *Prelude) RedrivenTo() (generation uint32, ok bool) {
+	if p.forGroup() {
+		return noGeneration, true
+	}
 	return uint32(p.Ticket), p.Flags&FlagTicket != 0 && (p.Ticket&^queueOnlyTicket)>>32 == redriveTicket>>32
 }
 
@@ -55,10 +79,10 @@ func (p *Prelude) HideFromReaders() {
 	p.Ticket |= queueOnlyTicket
 }
 
-// HiddenFromReaders returns what HideFromReaders set.
+// HiddenFromReaders returns what HideFromReaders set. It is true of a frame for a group too.
 func (p *Prelude) HiddenFromReaders() bool {
 	_, addressed := p.RedrivenTo()
-	return addressed && p.Ticket&queueOnlyTicket != 0
+	return addressed && p.Ticket&queueOnlyTicket != 0 || p.forGroup()
 }
 
 // RedriveFor marks the frame as a redrive for all subscriptions, which the named one gets whatever its filter is. The
@@ -73,7 +97,7 @@ func (p *Prelude) RedriveOnlyFor(subscription string) {
 }
 
 // nameTicket returns the value of a frame's ticket field that addresses a redriven message to the subscription with the
-// given name. The field has no room for a name, so it holds kind (allAndName or onlyName) in its top bits, and a hash
+// given name. The field has no room for a name, so it holds kind in its top bits, and a hash
 // of the name in the rest.
 func nameTicket(kind uint64, name string) uint64 {
 	return kind<<nameHashBits | xxhash.Sum64String(name)>>(64-nameHashBits)
@@ -89,6 +113,8 @@ func (p *Prelude) RedriveMark() RedriveMark {
 		return MarkAllAndName
 	case onlyName:
 		return MarkOnlyName
+	case onlyGroup:
+		return MarkOnlyGroup
 	}
 	if _, ok := p.RedrivenTo(); ok {
 		return MarkOnlyGeneration

@@ -891,6 +891,86 @@ func (m *GroupDeleted) decode(r *cursor) {
 	m.Partitions = r.u32()
 }
 
+// AppendTo appends the message to dst.
+func (m *GroupFailing) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *GroupFailing) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("GROUP_FAILING")
+}
+
+func (m *GroupFailing) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Member)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = AppendStr(dst, itemI.Topic)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Partition)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Epoch)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Attempts)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.AgeMillis)
+		dst = AppendStr(dst, itemI.Error)
+	}
+	return dst
+}
+
+func (m *GroupFailing) decode(r *cursor) {
+	*m = GroupFailing{}
+	m.Member = r.u64()
+	if n := r.count(MaxGroupFailing, 32); n > cap(m.Items) {
+		m.Items = make([]GroupFailure, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Topic = r.str()
+		itemI.Partition = r.u32()
+		itemI.Epoch = r.u32()
+		itemI.Offset = r.u64()
+		itemI.Attempts = r.u32()
+		itemI.AgeMillis = r.u64()
+		itemI.Error = r.str()
+	}
+}
+
+// AppendTo appends the message to dst.
+func (m *GroupDeadLetter) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *GroupDeadLetter) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("GROUP_DEAD_LETTER")
+}
+
+func (m *GroupDeadLetter) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = AppendStr(dst, m.Group)
+	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
+	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
+	dst = binary.BigEndian.AppendUint32(dst, m.Attempts)
+	dst = binary.BigEndian.AppendUint64(dst, m.AgeMillis)
+	dst = AppendStr(dst, m.Holder)
+	dst = AppendStr(dst, m.Error)
+	return dst
+}
+
+func (m *GroupDeadLetter) decode(r *cursor) {
+	*m = GroupDeadLetter{}
+	m.Partition = r.u32()
+	m.Group = r.str()
+	m.Epoch = r.u32()
+	m.Offset = r.u64()
+	m.Attempts = r.u32()
+	m.AgeMillis = r.u64()
+	m.Holder = r.str()
+	m.Error = r.str()
+}
+
 const minSizeSetting = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.

@@ -94,6 +94,8 @@ func declaredMessages() map[string]message {
 		"GroupDescribe":         new(protocol.GroupDescribe),
 		"GroupInfo":             new(protocol.GroupInfo),
 		"GroupDeleted":          new(protocol.GroupDeleted),
+		"GroupFailing":          new(protocol.GroupFailing),
+		"GroupDeadLetter":       new(protocol.GroupDeadLetter),
 		"PoolSubscribe":         new(protocol.PoolSubscribe),
 		"PoolStatus":            new(protocol.PoolStatus),
 		"Backlog":               new(protocol.Backlog),
@@ -290,6 +292,8 @@ func FuzzGroupListReply(f *testing.F)        { fuzzMessage(f, "GroupListReply") 
 func FuzzGroupDescribe(f *testing.F)         { fuzzMessage(f, "GroupDescribe") }
 func FuzzGroupInfo(f *testing.F)             { fuzzMessage(f, "GroupInfo") }
 func FuzzGroupDeleted(f *testing.F)          { fuzzMessage(f, "GroupDeleted") }
+func FuzzGroupFailing(f *testing.F)          { fuzzMessage(f, "GroupFailing") }
+func FuzzGroupDeadLetter(f *testing.F)       { fuzzMessage(f, "GroupDeadLetter") }
 func FuzzPoolSubscribe(f *testing.F)         { fuzzMessage(f, "PoolSubscribe") }
 func FuzzPoolStatus(f *testing.F)            { fuzzMessage(f, "PoolStatus") }
 func FuzzBacklog(f *testing.F)               { fuzzMessage(f, "Backlog") }

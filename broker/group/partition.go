@@ -234,6 +234,12 @@ func (g *Group) force(p *partition, now int64) {
 	g.advance(p, now)
 }
 
+// Holds reports whether a member owns a partition under the grant's epoch.
+func (g *Group) Holds(member uint64, grant Grant) bool {
+	p := g.find(grant.Partition)
+	return p != nil && p.state.holds() && p.owner.id == member && p.epoch == grant.Epoch
+}
+
 // find returns a partition, or nil if the group does not know it.
 func (g *Group) find(at Partition) *partition {
 	t := g.topic(at.Topic)

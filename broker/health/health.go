@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -95,11 +94,7 @@ func clip(text string) string {
 	if len(text) <= maxReason {
 		return text
 	}
-	n := maxReason
-	for n > 0 && !utf8.RuneStart(text[n]) {
-		n--
-	}
-	return text[:n] + "…"
+	return display.Clip(text, maxReason) + "…"
 }
 
 // Report is the state of a broker at one moment. The zero value is a healthy broker.

@@ -9,8 +9,9 @@ import (
 
 // Reader says which names the reader of notices may see.
 type Reader struct {
-	Topic, Queue, ID func(name string) bool // ID is a transactional ID
-	Whole            bool                   // it may know about the whole broker, and so that something is hidden
+	Topic, Queue, ID func(name string) bool  // ID is a transactional ID
+	Content          func(topic string) bool // it may see the errors of the topic's messages, which can quote them
+	Whole            bool                    // it may know about the whole broker, and so that something is hidden
 }
 
 // notices words up to MaxNamed of the items that are visible. It appends others if there are more, for which hidden
@@ -57,4 +58,23 @@ func (r Reader) Transactions(open []activity.OpenTransaction) []string {
 		return t.String() + "; see millrace transactions ls --topic " + t.Topic
 	}
 	return notices(r, open, visible, describe, "open transactions that are not shown delay the readers of their partitions")
+}
+
+// FailingGroup is a consumer group that failing records hold up in one topic.
+type FailingGroup struct {
+	Group  []byte                 // it need not be UTF-8
+	Record activity.FailingRecord // the one that has failed the longest
+	Others int                    // further partitions of the topic that are held up
+}
+
+// Failing words the notices that a group's handler fails on a record.
+func (r Reader) Failing(groups []FailingGroup) []string {
+	visible := func(g FailingGroup) bool { return r.Topic(g.Record.Topic) && r.Queue(string(g.Group)) }
+	describe := func(g FailingGroup) string {
+		if !r.Content(g.Record.Topic) {
+			g.Record.Error = ""
+		}
+		return fmt.Sprintf("group %q %s", g.Group, g.Record.Describe(string(g.Group), g.Others))
+	}
+	return notices(r, groups, visible, describe, "failing records hold up groups that are not shown")
 }

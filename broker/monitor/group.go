@@ -14,12 +14,16 @@ import (
 type groupFacts struct {
 	Members int
 	Topics  []string
+	Failing []activity.FailingRecord `json:",omitempty"`
 }
 
 // groupFacts returns the topics in which this node knows a group, and also its members if this node is the coordinator.
 func (m *Monitor) groupFacts(name string) (f groupFacts) {
 	if c := m.options.Cluster; c == nil || c.MetaLeader() == c.Self() {
-		f.Members, f.Topics = m.options.Membership(name)
+		f.Members, f.Topics = m.options.Groups.Membership(name)
+		f.Failing = m.options.Groups.Failing(name)
+		slices.SortFunc(f.Failing, activity.LongestFailingFirst)
+		f.Failing = f.Failing[:min(len(f.Failing), maxReportedHolds)]
 	}
 	f.Topics = append(f.Topics, m.options.Broker.TopicsOfGroup(name)...)
 	return f
@@ -64,7 +68,9 @@ func (m *Monitor) findGroups(ctx context.Context, names []string) (facts []group
 			continue
 		}
 		for i, f := range r.Groups {
-			facts[i] = groupFacts{facts[i].Members + f.Members, append(facts[i].Topics, f.Topics...)}
+			facts[i].Members += f.Members
+			facts[i].Topics = append(facts[i].Topics, f.Topics...)
+			facts[i].Failing = append(facts[i].Failing, f.Failing...)
 		}
 	}
 	return facts, complete
@@ -101,6 +107,7 @@ func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic s
 	for i := range list {
 		sums[i].Transaction.HideID(rights.NamedID)
 		list[i] = activity.ExplainGroup(&sums[i], coverage[i])
+		list[i].NoteFailing(names[i], visibleFailing(facts[i].Failing, shown, rights))
 		if !complete && !list[i].State.NeedsAttention() {
 			list[i].State, list[i].Diagnosis = activity.Unknown, "The group may read more topics: a node did not answer in time."
 		}

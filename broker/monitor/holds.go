@@ -28,6 +28,7 @@ type holdReport struct {
 
 	Transactions []activity.OpenTransaction `json:",omitempty"`
 	Doubts       []activity.Doubt           `json:",omitempty"`
+	Failing      []health.FailingGroup      `json:",omitempty"` // from the coordinator of the groups
 }
 
 type receivedHolds struct {
@@ -36,13 +37,15 @@ type receivedHolds struct {
 }
 
 // Notices words what is in the way in the whole cluster: the queues that refusals have stalled, what has long held back
-// retention or compaction, and the open transactions that delay readers. It waits for no disk and no other node.
+// retention or compaction, the open transactions that delay readers, and the records that hold up groups. It waits
+// for no disk and no other node.
 func (m *Monitor) Notices(to health.Reader) []string {
 	remote := m.remoteHolds()
 	holds := distinctHolds(append(m.localHolds(), remote.Holds...))
 	open := distinctTransactions(append(m.localTransactions(), remote.Transactions...))
 	slices.SortFunc(open, oldestFirst)
-	return slices.Concat(to.Stalls(m.Stalls()), to.Holds(holds), to.Transactions(open))
+	failing := distinctFailing(append(m.localFailing(), remote.Failing...))
+	return slices.Concat(to.Stalls(m.Stalls()), to.Holds(holds), to.Transactions(open), to.Failing(failing))
 }
 
 // localHolds lists the queues, flows and transactions that have long been blocking retention or compaction in this
@@ -101,6 +104,7 @@ func (m *Monitor) remoteHolds() (all holdReport) {
 			all.Holds = append(all.Holds, received.Holds...)
 			all.Transactions = append(all.Transactions, received.Transactions...)
 			all.Doubts = append(all.Doubts, received.Doubts...)
+			all.Failing = append(all.Failing, received.Failing...)
 		} else {
 			delete(m.holds, node)
 		}
@@ -130,7 +134,8 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 		return
 	}
 	holds, open, doubts := m.localHolds(), m.localTransactions(), m.localDoubts()
-	held := len(holds)+len(open)+len(doubts) > 0
+	failing := m.localFailing()
+	held := len(holds)+len(open)+len(doubts)+len(failing) > 0
 	if !held && !m.sentHolds {
 		return
 	}
@@ -139,6 +144,7 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 	defer cancel()
 	report := holdReport{Node: m.self(), Holds: holds[:min(len(holds), maxReportedHolds)], Transactions: open[:min(len(open), maxReportedHolds)]}
 	report.Doubts = doubts[:min(len(doubts), maxReportedHolds)]
+	report.Failing = failing[:min(len(failing), maxReportedHolds)]
 	m.askAll(ctx, &query{Holds: &report}) // a node that misses it keeps the last report until that expires
 }
 

@@ -46,6 +46,13 @@ type Viewer struct {
 // Visible reports whether a user may describe a resource.
 type Visible func(on access.Resource, name string) bool
 
+// Coordinators tell what this node knows of the consumer groups that it coordinates.
+type Coordinators interface {
+	Membership(group string) (members int, topics []string)
+	Failing(group string) []activity.FailingRecord
+	AllFailing() map[string][]activity.FailingRecord
+}
+
 // Options connect a Monitor to its server.
 type Options struct {
 	Broker  *broker.Broker
@@ -56,8 +63,8 @@ type Options struct {
 
 	Credentials *certs.ExpiryTracker
 
-	Membership     func(group string) (members int, topics []string) // as this node's coordinator knows it
-	ConsoleRecords func() uint64                                     // the part of the stat records_sent that the console has read
+	Groups         Coordinators
+	ConsoleRecords func() uint64 // the part of the stat records_sent that the console has read
 }
 
 // Monitor is safe for concurrent use.

@@ -29,6 +29,25 @@ func (p *Core) DyingEnd() (end uint64) {
 	return end
 }
 
+// StoreGroupLetter stores the dead letter of a record for the group member that owns the partition, and waits for its
+// commit.
+//
+// Errors: protocol.Fenced; protocol.OffsetOutOfRange; those of the dead-letter topic.
+func (p *Core) StoreGroupLetter(ctx context.Context, m *protocol.GroupDeadLetter) error {
+	log, err := p.partLog.Ready()
+	if err != nil {
+		return err
+	}
+	if err := p.Groups().Current(m.Group, m.Epoch); err != nil {
+		return err
+	}
+	if end := log.Visible().Offset; m.Offset >= end {
+		start, epoch := p.partLog.Start(), p.partLog.Epoch()
+		return p.partLog.At(&storage.RangeError{Offset: m.Offset, Start: start, End: end, Epoch: epoch})
+	}
+	return p.letterSender.SendForGroup(ctx, m)
+}
+
 // source returns the description of the queue that its dead letters carry, by which the broker later finds the letter
 // of a job.
 func (q *queueState) source() letters.LetterSource {

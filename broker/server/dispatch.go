@@ -57,6 +57,7 @@ var handlers = map[protocol.Opcode]handler{
 	protocol.OpGroupInspect:   doGroupCall,
 	protocol.OpGroupHeartbeat: doGroupHeartbeat,
 	protocol.OpGroupReleased:  doGroupReleased,
+	protocol.OpGroupFailing:   doGroupFailing,
 	protocol.OpGroupLeave:     doGroupLeave,
 	protocol.OpGroupSubscribe: doGroupSubscribe,
 	protocol.OpProducerClose:  doProducerClose,

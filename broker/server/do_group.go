@@ -216,6 +216,19 @@ func doGroupReleased(c *conn, r *request) (message, error) {
 	return nil, k.Released(&m)
 }
 
+// doGroupFailing notes the records that hold up a member's partitions.
+func doGroupFailing(c *conn, r *request) (message, error) {
+	var m protocol.GroupFailing
+	if err := m.Decode(r.args); err != nil {
+		return nil, err
+	}
+	k, err := c.memberOf(r, m.Member)
+	if err != nil {
+		return nil, err
+	}
+	return nil, k.Failing(&m)
+}
+
 // doGroupLeave removes a member from its group. The member asked for that, so it gets no further push or error.
 func doGroupLeave(c *conn, r *request) (message, error) {
 	var m protocol.GroupReleased

@@ -173,7 +173,8 @@ func (c *conn) dispatchInCluster(r *request, do handler) (message, error) {
 		r.async = len(r.args) == 4 && m.Unsubscribe(binary.BigEndian.Uint32(r.args), r.frame)
 	case op == protocol.OpGroupJoin, op == protocol.OpGroupCall, op == protocol.OpGroupInspect:
 		r.async, err = m.Join(r.frame)
-	case op == protocol.OpGroupHeartbeat, op == protocol.OpGroupReleased, op == protocol.OpGroupLeave:
+	case op == protocol.OpGroupHeartbeat, op == protocol.OpGroupReleased, op == protocol.OpGroupLeave,
+		op == protocol.OpGroupFailing:
 		r.async = m.Member(r.frame)
 	}
 	if r.async || err != nil {

@@ -21,7 +21,7 @@ func (s *Server) Monitor() *monitor.Monitor { return s.service.Monitor }
 func (s *Server) startMonitor() {
 	cluster := s.options.Cluster
 	m := monitor.New(monitor.Options{Broker: s.broker, Cluster: cluster, Stats: s.Stats, ConsoleRecords: s.counts.consoleRecords.Load,
-		Health: s.health, Visible: s.visibleTo, Membership: s.service.Groups.Membership, Credentials: s.newExpiryTracker()})
+		Health: s.health, Visible: s.visibleTo, Groups: s.service.Groups, Credentials: s.newExpiryTracker()})
 	s.service.Monitor = m
 	forward.ConnectQueuePeers(s.broker, cluster)
 	s.background.Go(func() { m.Run(s.lifetime) })

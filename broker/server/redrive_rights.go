@@ -25,8 +25,8 @@ func (c *conn) mayRedrive(topic string) *protocol.Error {
 }
 
 // unreadableLetters returns what the user must be allowed to read for a redrive to a topic; the name is empty if no right
-// is missing. The dead-letter topic of any of its queues will do. A user who may alter the topic needs none, and so can
-// redrive from a topic that the queues have stopped using.
+// is missing. The dead-letter topic of its groups or of any of its queues will do. A user who may alter the topic needs
+// none, and so can redrive from a topic that the queues have stopped using.
 func (c *conn) unreadableLetters(topic string) (on access.Resource, name string) {
 	view := c.gate.View()
 	if !view.Allows(access.ResourceGroup, settingrules.DeadLetterQueue, protocol.RightRead) {
@@ -37,7 +37,8 @@ func (c *conn) unreadableLetters(topic string) (on access.Resource, name string)
 		sources = []string{topic + protocol.DeadLetterSuffix}
 	}
 	readable := func(source string) bool { return view.Allows(access.ResourceTopic, source, protocol.RightRead) }
-	if slices.ContainsFunc(sources, readable) || view.Allows(access.ResourceTopic, topic, protocol.RightAlter) {
+	mayReadLetters := slices.ContainsFunc(sources, readable) || readable(topic+protocol.DeadLetterSuffix)
+	if mayReadLetters || view.Allows(access.ResourceTopic, topic, protocol.RightAlter) {
 		return access.ResourceTopic, ""
 	}
 	return access.ResourceTopic, slices.Min(sources)

@@ -18,17 +18,19 @@ import (
 )
 
 const deadHelp = "The dead letters of TOPIC are in TOPIC" + protocol.DeadLetterSuffix + ", unless its queues name other topics for " +
-	"them. There they wait in the queue dead-letters. --queue selects those of one of TOPIC's queues.\n"
+	"them. There they wait in the queue dead-letters. --queue selects those of one of TOPIC's queues, " +
+	"and --group those of a consumer group.\n"
 
 // deadFlags are the flags that choose dead letters.
 type deadFlags struct {
-	queue, reason, since, contains, pattern, address string
-	cancelled                                        bool
+	queue, group, reason, since, contains, pattern, address string
+	cancelled                                               bool
 }
 
 func registerDead(fs *flag.FlagSet) *deadFlags {
 	var d deadFlags
 	fs.StringVar(&d.queue, "queue", "", "select the letters of the queue `QUEUE`")
+	fs.StringVar(&d.group, "group", "", "select the letters of the consumer group `GROUP`")
 	fs.StringVar(&d.reason, "reason", "", "select letters whose reason or error matches `REGEXP`")
 	fs.StringVar(&d.since, "since", "", "select letters from the last `DURATION`, or since a time")
 	fs.StringVar(&d.contains, "contains", "", "select letters with `TEXT` in their error, key, value or a header's value, in any case")
@@ -41,6 +43,10 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 // filter builds the filter from the flags. --since is read as a duration if possible, and otherwise as a time.
 func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
 	f.Queue, f.Contains, f.Pattern, f.Cancelled = d.queue, d.contains, d.pattern, d.cancelled
+	f.Group = d.group
+	if d.queue != "" && d.group != "" {
+		return f, cli.Usagef("--queue and --group exclude each other, because a letter belongs to only one")
+	}
 	if d.address != "" {
 		if f.Address, err = protocol.ParseAddress(d.address); err != nil {
 			return f, cli.Usagef("--address: %w", err)
@@ -69,8 +75,8 @@ var dlqLsCommand = cli.Command{
 	Help: deadHelp +
 		"--group-by counts them by what they have in common; pattern joins errors that differ only in IDs.\n" +
 		"# JSON output\n" +
-		`With -o json: {"dead_letter","origin","subscription","attempts","died","reason","error","redriven"} a line; ` +
-		`grouped: {"count","reason","first","last","example","queues"}. dlq export has their values, too.`,
+		`With -o json: {"dead_letter","origin","subscription","attempts","died","reason","error","redriven","group"} a line; ` +
+		`grouped: {"count","reason","first","last","example","queues","groups"}. dlq export has their values, too.`,
 	Prepare: twoDead,
 	Examples: "millrace dlq ls emails --since 1h # the last hour's dead letters, with reasons\n" +
 		"millrace dlq ls emails --queue mailer # only those of one queue\n" +
@@ -133,7 +139,7 @@ var dlqShowCommand = cli.Command{
 
 var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
 	deadHelp+"# What a redrive does\n"+
-		"Each letter returns to the queue that failed it, as a new message in its original partition. The topic's other "+
+		"Each letter returns to the queue or group that failed it, as a new message in its original partition. The topic's other "+
 		"queues, groups and readers do not get it. With --into, it is a new message for all that read that topic.\nThe header "+
 		"x-redriven counts its redrives. The letter is removed once the new message is durable. It stays if the queue that "+
 		"failed it would not get that message or, with --into, if none of that topic's queues would.",

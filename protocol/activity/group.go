@@ -17,13 +17,16 @@ const (
 
 // GroupActivity is the reply to GROUP_ACTIVITY.
 type GroupActivity struct {
-	State      State   `json:"state" doc:"The kind of diagnosis: idle, healthy, measuring, draining, behind, falling_behind, stalled, no_member, unavailable or unknown."`
+	State      State   `json:"state" doc:"The kind of diagnosis: idle, healthy, measuring, draining, behind, falling_behind, failing, stalled, no_member, unavailable or unknown."`
 	Diagnosis  string  `json:"diagnosis" doc:"One sentence for people."`
 	Lag        uint64  `json:"lag" doc:"Messages."`
 	Published  float64 `json:"published_per_second" doc:"Like the next, the mean of the last 30 to 60 s."`
 	Committed  float64 `json:"committed_per_second"`
 	Partitions int     `json:"partitions"`
 	Measured   int     `json:"partitions_measured" doc:"Those that the figures cover."`
+
+	Failing           []FailingRecord `json:"failing,omitzero" doc:"At most 20 records that hold up their partitions, the oldest failure first."`
+	FailingPartitions int             `json:"partitions_failing,omitzero" doc:"Those that a failing record holds up."`
 }
 
 // AppendTo appends the message to dst.

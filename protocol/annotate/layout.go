@@ -108,7 +108,7 @@ var PreludeFields = []DataField{
 	{"deliverAt", 8, protocol.FlagDeliverAt, "time", "not visible before; not 0. In a stored opaque frame without a ticket: the timestamp of a legacy producer"},
 	{"expireAt", 8, protocol.FlagExpireAt, "time", "queues do not deliver it after this time; not 0, and later than deliverAt if both are present"},
 	{"lane", 1, protocol.FlagLane, "lane", "priority, see below; normal if absent"},
-	{"ticket", 8, protocol.FlagTicket, "", "index of the SCHEDULE record that the frame was fired from or, in a SCHEDULE record, of the one that it replaces; from 2^63, the number of an occurrence of a recurring schedule; 2^61 plus a queue's generation in a frame for only that queue, and also plus 2^32 if stream readers skip it; from a client it is refused, except in a redrive run"},
+	{"ticket", 8, protocol.FlagTicket, "", "index of the SCHEDULE record that the frame was fired from or, in a SCHEDULE record, of the one that it replaces; from 2^63, the number of an occurrence of a recurring schedule; 2^61 plus a queue's generation in a frame for only that queue, and also plus 2^32 if stream readers skip it; 2^61 + 2^59 plus the top 59 bits of the xxh64 of a group's name in a frame for only that group; from a client it is refused, except in a redrive run"},
 }
 
 // RecordFields is the table of a record's prefix. key, headers and value follow in this order.

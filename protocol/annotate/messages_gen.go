@@ -1363,6 +1363,28 @@ var Messages = []MessageSpec{
 		{"host", "str", "", "an IP address", nil},
 		{"rulecheck", "rulecheck", "", "", nil},
 	}},
+	{"GroupFailing", "names the records that hold up a member's partitions, for GROUP_ACTIVITY and HEALTH. It replaces the member's last list. The coordinator keeps the list in memory while the membership lasts, so the member repeats it with each heartbeat, unless it is empty. An item counts only while the member owns its partition under its epoch", []MessageField{
+		{"member", "u64", "", "", nil},
+		{"items", "list", "", "", []MessageField{
+			{"topic", "str", "", "", nil},
+			{"partition", "u32", "", "", nil},
+			{"epoch", "u32", "", "owner epoch", nil},
+			{"offset", "u64", "", "", nil},
+			{"attempts", "u32", "", "", nil},
+			{"ageMillis", "u64", "", "since the first failure", nil},
+			{"error", "str", "", "of the last attempt; the broker keeps 256 bytes", nil},
+		}},
+	}},
+	{"GroupDeadLetter", "stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic. It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"group", "str", "", "", nil},
+		{"epoch", "u32", "", "owner epoch; not 0", nil},
+		{"offset", "u64", "", "", nil},
+		{"attempts", "u32", "", "", nil},
+		{"ageMillis", "u64", "", "since the first failure", nil},
+		{"holder", "str", "", "the member's name, for display; the broker keeps 200 bytes", nil},
+		{"error", "str", "", "the broker keeps 1,024 bytes", nil},
+	}},
 	{"SubscriptionRewind", "makes a queue of the topic in the key deliver its messages from a position again. With the flag preview, it changes nothing", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
 		{"name", "str", "", "", nil},

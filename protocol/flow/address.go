@@ -74,8 +74,8 @@ func Addressee(p *protocol.Prelude) (generation uint32, addressed bool) {
 	return p.RedrivenTo()
 }
 
-// QueueOnly reports whether a frame of messages is meant for one queue. Its messages are no events of the topic, so
-// stream readers and groups pass over them. The broker sends frames unread, so each kind of reader does that itself.
+// QueueOnly reports whether a frame of messages is meant for one queue or one group. Its messages are no events of the
+// topic, so stream readers pass over them. The broker sends frames unread, so each kind of reader does that itself.
 //
 // A redriven copy that was stored below metadata level 9 stays an event, because compaction may have left it as the only
 // record of its key. So does a batch's part or callback of that time, which has the same mark.
@@ -88,6 +88,15 @@ func QueueOnly(f protocol.Frame) bool {
 	}
 	prelude := f.Prelude()
 	return IsQueueOnly(&prelude)
+}
+
+// SkippedByGroup is QueueOnly for the members of a group, who get the frames that were redriven to it.
+func SkippedByGroup(f protocol.Frame, group string) bool {
+	if !QueueOnly(f) {
+		return false
+	}
+	prelude := f.Prelude()
+	return !prelude.RedrivenToGroup(group)
 }
 
 // IsQueueOnly is QueueOnly for a decoded prelude.

@@ -175,5 +175,6 @@ func parse(headers protocol.Headers) (origin protocol.Address, queue string, own
 	partition, partitionErr := strconv.ParseUint(text(jobwire.HeaderOriginPartition), 10, 32)
 	offset, offsetErr := strconv.ParseUint(text(jobwire.HeaderOriginOffset), 10, 64)
 	origin = protocol.Address{Topic: text(jobwire.HeaderOriginTopic), Partition: uint32(partition), Offset: offset}
-	return origin, text(jobwire.HeaderSubscription), own, partitionErr == nil && offsetErr == nil
+	isJob := text(jobwire.HeaderOriginGroup) == "" // the record of a group cannot be cancelled
+	return origin, text(jobwire.HeaderSubscription), own, isJob && partitionErr == nil && offsetErr == nil
 }

@@ -17,6 +17,7 @@ const (
 	HeaderOriginTopic     = "x-origin-topic"
 	HeaderOriginPartition = "x-origin-partition"
 	HeaderOriginOffset    = "x-origin-offset"
+	HeaderOriginGroup     = "x-origin-group" // in place of the next two, in the letter of a consumer group
 	HeaderSubscription    = "x-subscription"
 	HeaderGeneration      = "x-subscription-generation"
 	HeaderAttempts        = "x-attempts"
@@ -45,7 +46,8 @@ const (
 )
 
 var deadLetterHeaders = []string{HeaderOriginTopic, HeaderOriginPartition, HeaderOriginOffset, HeaderSubscription, HeaderGeneration, HeaderAttempts,
-	HeaderFirstDelivery, HeaderLastDelivery, HeaderLastHolder, HeaderDeadReason, HeaderDeadError, HeaderIncomplete, HeaderDeadAt}
+	HeaderFirstDelivery, HeaderLastDelivery, HeaderLastHolder, HeaderDeadReason, HeaderDeadError, HeaderIncomplete, HeaderDeadAt,
+	HeaderOriginGroup}
 
 // IsDeadLetterHeader reports whether the broker writes a header of that name.
 func IsDeadLetterHeader(name []byte) bool { return slices.Contains(deadLetterHeaders, string(name)) }

@@ -26,6 +26,7 @@ type letterFilter struct {
 	Since   *moment  `query:"since" json:"since" doc:"Only letters that died at this time or later."`
 	Until   *moment  `query:"until" json:"until" doc:"Only letters that died at this time or earlier."`
 	Queue   string   `query:"queue" json:"queue" doc:"Only letters of this queue."`
+	Group   string   `query:"group" json:"group" doc:"Only letters of this consumer group."`
 	Letters []string `query:"letter" json:"letters" range:"1-1000" doc:"Only these, each by its dead_letter or origin address."`
 
 	Contains string `query:"contains" json:"contains" doc:"Only letters with this text in their error, key, value or a header's value, in any case."`
@@ -35,7 +36,7 @@ type letterFilter struct {
 
 // parseLetterFilter converts the filter of a request.
 func (a admin) parseLetterFilter(in *letterFilter) (f jobs.LetterFilter, err error) {
-	f = jobs.LetterFilter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue,
+	f = jobs.LetterFilter{Since: valueOr(in.Since, moment{}).at, Queue: in.Queue, Group: in.Group,
 		Contains: in.Contains, Pattern: in.Pattern, Addresses: map[protocol.Address]bool{}}
 	if in.Until != nil {
 		f.Until = &in.Until.at
@@ -89,6 +90,7 @@ type deadLetter struct {
 
 type deadLetterList struct {
 	Letters []withContent[deadLetter] `json:"dead_letters" doc:"dead_letter and origin are addresses: topic/partition@offset."`
+	unqueued
 	paged
 	omissions
 }
@@ -130,6 +132,9 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	if errors.Is(err, errPageFull) {
 		out.Next, err = last.String(), nil
 	}
+	if examined == 0 && err == nil {
+		out.WithoutQueue = s.WithoutQueue(a.ctx)
+	}
 	return out, err
 }
 
@@ -137,7 +142,13 @@ type reasonList struct {
 	Total     uint64   `json:"total" doc:"Letters counted."`
 	Truncated bool     `json:"truncated" doc:"Counting stopped at 100,000 letters or 1,000 reasons."`
 	Reasons   []reason `json:"reasons" doc:"The most frequent first."`
+	unqueued
 	omissions
+}
+
+// unqueued explains an empty list of dead letters.
+type unqueued struct {
+	WithoutQueue []string `json:"topics_without_queue,omitzero" doc:"In an empty list: dead-letter topics whose messages are left out, because they have no queue dead-letters."`
 }
 
 type reason struct {
@@ -150,6 +161,7 @@ type reason struct {
 	Filter  string  `json:"filter" doc:"The value of the parameter reason, or with by=pattern of the parameter pattern, that selects these letters."`
 
 	Queues []string `json:"queues,omitzero" doc:"The queues in which these letters died, at most 100."`
+	Groups []string `json:"groups,omitzero" doc:"The consumer groups in which these letters died, at most 100."`
 }
 
 type reasonsInput struct {
@@ -181,8 +193,12 @@ func listReasons(a admin, in *reasonsInput) (reasonList, error) {
 	if out.Truncated = errors.Is(err, errPageFull); out.Truncated {
 		err = nil
 	}
+	if out.Total == 0 && err == nil {
+		out.WithoutQueue = s.WithoutQueue(a.ctx)
+	}
 	for _, g := range groups.Sorted() {
 		r := reason{Reason: g.Reason, Error: g.Error, Count: g.Count, First: instantOf(g.First), Last: instantOf(g.Last), Example: g.Example.String(), Filter: g.Name, Queues: g.Queues}
+		r.Groups = g.Groups
 		if in.By != "pattern" {
 			// A regular expression matches an invalid byte as U+FFFD, which this conversion puts in its place.
 			valid := string([]rune(g.Name))
@@ -205,7 +221,7 @@ type dropInput struct {
 
 type redriveInput struct {
 	dropInput
-	Into       string `query:"into" json:"into" doc:"Publish to this topic, for all its queues and readers, instead of returning each letter to the queue that failed it."`
+	Into       string `query:"into" json:"into" doc:"Publish to this topic, for all its queues and readers, instead of returning each letter to the queue or group that failed it."`
 	OnlyFailed bool   `query:"only_failed" json:"only_failed" doc:"Changes nothing, but cannot be combined with into."`
 }
 
@@ -276,7 +292,7 @@ func drop(a admin, in *dropInput) (movedLetters, error) {
 // that a forgotten filter does not move everything. If some letters were moved before an error, the response reports
 // both; otherwise the error is returned.
 func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, err error) {
-	filtered := in.Reason+in.Contains+in.Pattern+in.Match+in.Queue != "" || in.Since != nil || in.Until != nil || len(in.Letters) > 0
+	filtered := in.Reason+in.Contains+in.Pattern+in.Match+in.Queue+in.Group != "" || in.Since != nil || in.Until != nil || len(in.Letters) > 0
 	if !filtered && !in.All && !in.Preview {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
 	}

@@ -22,6 +22,7 @@ type Letter struct {
 	Address                     protocol.Address // in the dead-letter topic
 	Origin                      protocol.Address // in the source topic; no topic if it is unknown
 	Subscription                string
+	Group                       string // the consumer group that gave it up, in place of Subscription
 	Attempts                    uint64
 	FirstDelivery, LastDelivery string // RFC 3339
 	Holder                      string // of the last delivery
@@ -51,6 +52,7 @@ func LetterOf(r *client.Record) Letter {
 	d := Letter{Address: protocol.Address{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, Subscription: text(jobwire.HeaderSubscription),
 		Attempts: number(jobwire.HeaderAttempts), FirstDelivery: text(jobwire.HeaderFirstDelivery), LastDelivery: text(jobwire.HeaderLastDelivery), Holder: text(jobwire.HeaderLastHolder),
 		Reason: text(jobwire.HeaderDeadReason), Error: text(jobwire.HeaderDeadError), Died: text(jobwire.HeaderDeadAt), Lacks: text(jobwire.HeaderIncomplete), Lane: r.Lane, Record: r.Record}
+	d.Group = text(jobwire.HeaderOriginGroup)
 	d.Record.Headers, d.Redriven = jobwire.CutRedriven(own)
 	if topic := text(jobwire.HeaderOriginTopic); topic != "" {
 		d.Origin = protocol.Address{Topic: topic, Partition: uint32(number(jobwire.HeaderOriginPartition)), Offset: number(jobwire.HeaderOriginOffset)}
@@ -69,10 +71,18 @@ func (d *Letter) Why() string {
 	return d.Reason + ": " + d.Error
 }
 
+// FailedIn names the queue or group that gave the letter up, for people.
+func (d *Letter) FailedIn() string {
+	if d.Group != "" {
+		return "group " + d.Group
+	}
+	return d.Subscription
+}
+
 // FlowCancelled reports whether the letter is known to be a step of a cancelled flow, which a redrive skips.
 // It does not wait for a partition that view knows to be unavailable.
 func (d *Letter) FlowCancelled(ctx context.Context, view *manage.Availability, flows *jobtrack.CancellationChecker) bool {
-	if slices.Contains(view.Unavailable(d.Origin.Topic), d.Origin.Partition) {
+	if d.Group != "" || slices.Contains(view.Unavailable(d.Origin.Topic), d.Origin.Partition) {
 		return false
 	}
 	return flows.Step(ctx, d.Origin, d.Subscription, d.DiedAt(), d.Record.Headers)
@@ -101,6 +111,7 @@ type LetterFacts struct {
 	Died          string `json:"died"`
 	Redriven      uint64 `json:"redriven"`
 	Incomplete    string `json:"incomplete,omitempty"` // what the letter lacks
+	Group         string `json:"group,omitempty"`      // a consumer group, in place of the subscription
 }
 
 // Facts returns everything but the message.
@@ -109,7 +120,8 @@ func (d *Letter) Facts() LetterFacts {
 	if d.Origin.Topic != "" {
 		origin = d.Origin.String()
 	}
-	return LetterFacts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks}
+	return LetterFacts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks,
+		d.Group}
 }
 
 // LetterFilter selects dead letters. The zero value selects all.
@@ -119,6 +131,7 @@ type LetterFilter struct {
 	Until  *time.Time     // died then or earlier; a pointer, because the zero time must select nothing
 	Origin string         // the source topic
 	Queue  string         // that gave it up
+	Group  string         // likewise
 
 	Addresses map[protocol.Address]bool // of the letter or of its original message
 
@@ -142,6 +155,8 @@ func (f *LetterFilter) Match(d *Letter) bool {
 	case f.Until != nil && d.DiedAt().After(*f.Until):
 		return false
 	case f.Queue != "" && f.Queue != d.Subscription:
+		return false
+	case f.Group != "" && f.Group != d.Group:
 		return false
 	case len(f.Addresses) > 0 && !f.Addresses[d.Address] && !f.Addresses[d.Origin]:
 		return false

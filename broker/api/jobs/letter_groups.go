@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// maxGroupQueues bounds the queues that a group names.
+// maxGroupQueues bounds the queues that a group names, and also the consumer groups.
 const maxGroupQueues = 100
 
 // LetterGroup is dead letters that have something in common.
@@ -21,6 +21,7 @@ type LetterGroup struct {
 	Reason, Error string // of the example
 	ErrorsDiffer  bool
 	Queues        []string // in which they died, sorted
+	Groups        []string // the consumer groups in which they died, sorted
 }
 
 // LetterGroups counts dead letters by the names of their groups.
@@ -40,7 +41,8 @@ func (groups LetterGroups) Add(name string, d *Letter) {
 		groups[name] = g
 	}
 	g.Count++
-	g.addQueue(d.Subscription)
+	g.Queues = withName(g.Queues, d.Subscription)
+	g.Groups = withName(g.Groups, d.Group)
 	g.ErrorsDiffer = g.ErrorsDiffer || d.Error != g.Error
 	if died.Before(g.First) { // partitions are read in sequence
 		g.First = died
@@ -48,11 +50,13 @@ func (groups LetterGroups) Add(name string, d *Letter) {
 	g.Last = later(g.Last, died)
 }
 
-func (g *LetterGroup) addQueue(name string) {
-	at, listed := slices.BinarySearch(g.Queues, name)
-	if name != "" && !listed && len(g.Queues) < maxGroupQueues {
-		g.Queues = slices.Insert(g.Queues, at, name)
+// withName adds a name to a sorted list, unless it is empty or the list is full.
+func withName(names []string, name string) []string {
+	at, listed := slices.BinarySearch(names, name)
+	if name == "" || listed || len(names) == maxGroupQueues {
+		return names
 	}
+	return slices.Insert(names, at, name)
 }
 
 // Sorted returns the groups, the most frequent first, and otherwise by name.

@@ -86,6 +86,26 @@ func SelectLetters(ctx context.Context, cl *client.Client, view *manage.Availabi
 	return s, err
 }
 
+// WithoutQueue returns the selected topics whose messages are not listed, because they lack the queue of dead letters.
+// The broker creates that queue for its own letters, so a program has published those messages.
+func (s LetterSelection) WithoutQueue(ctx context.Context) (topics []string) {
+	hasMessages := func(p protocol.PartitionInfo) bool { return p.End > p.Start }
+	for _, topic := range s.Topics {
+		if len(s.View.Unavailable(topic)) > 0 { // the requests would wait for a leader
+			continue
+		}
+		_, err := s.Client.DescribeSubscription(ctx, topic, client.DeadLetterSubscription)
+		if !errors.Is(err, protocol.UnknownSubscription) {
+			continue
+		}
+		info, err := s.Client.DescribeTopic(ctx, topic)
+		if err == nil && slices.ContainsFunc(info.Partitions, hasMessages) {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
 // Each calls take for the selected letters, until it returns an error. The letter is valid during the call.
 func (s LetterSelection) Each(ctx context.Context, take func(*Letter) error) error {
 	return s.Examine(ctx, protocol.Address{}, func(d *Letter) error {

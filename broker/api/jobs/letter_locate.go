@@ -56,7 +56,8 @@ func Events(ctx context.Context, cl *client.Client, a protocol.Address) (trace [
 
 // matches reports whether a letter is of this death. A trace gives a removed queue a number in place of its name.
 func (d *death) matches(letter Letter) bool {
-	return letter.Origin == d.origin && (letter.Subscription == d.subscription || strings.HasPrefix(d.subscription, "#"))
+	sameQueue := letter.Subscription == d.subscription || strings.HasPrefix(d.subscription, "#")
+	return letter.Origin == d.origin && letter.Group == "" && sameQueue
 }
 
 // find looks for the letter in the topics, and returns the zero LetterFate if there is none. The letter is usually stored just
@@ -134,6 +135,11 @@ func LocateLetters(ctx context.Context, cl *client.Client, view *manage.Availabi
 // to its trace. Unless it finds all of them, it returns nil, so that the caller falls back to reading all letters.
 func lettersOf(ctx context.Context, cl *client.Client, view *manage.Availability, topics []string, origin protocol.Address) (letters []protocol.Address) {
 	if slices.Contains(view.Unavailable(origin.Topic), origin.Partition) {
+		return nil
+	}
+	var readers jobwire.Readers
+	err := cl.Ask(ctx, protocol.OpOtherReaders, origin.Topic, &jobwire.OtherReaders{Partition: origin.Partition}, &readers)
+	if err != nil || readers.Group != "" { // a group's letter leaves nothing in the trace
 		return nil
 	}
 	trace, err := Events(ctx, cl, origin)

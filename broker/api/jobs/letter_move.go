@@ -17,7 +17,7 @@ import (
 type LetterTally struct {
 	Selected uint64            // up to the limit of Count, or more if a redrive has passed over letters
 	Newest   time.Time         // when the last of those died
-	Queues   map[string]uint64 // the counted letters by the queue that failed them, for up to maxQueues
+	Queues   map[string]uint64 // the counted letters by Letter.FailedIn, for up to maxQueues
 
 	selection LetterSelection
 	topics    map[string]*counted
@@ -56,8 +56,8 @@ func (s LetterSelection) Count(ctx context.Context, limit uint64) (*LetterTally,
 				t.Newest = later(t.Newest, d.DiedAt())
 			}
 			// Beyond maxQueues names, only those that are already listed are counted.
-			if d.Subscription != "" && (len(t.Queues) < maxQueues || t.Queues[d.Subscription] > 0) {
-				t.Queues[d.Subscription]++
+			if name := d.FailedIn(); name != "" && (len(t.Queues) < maxQueues || t.Queues[name] > 0) {
+				t.Queues[name]++
 			}
 			c.ends[d.Address.Partition] = d.Address.Offset + 1
 			c.newest = later(c.newest, d.DiedAt())

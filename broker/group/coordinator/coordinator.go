@@ -48,6 +48,7 @@ type coordinator struct {
 	undecided   map[string]bool          // topics in which it is unknown whether the group has begun
 	awaited     map[string]bool          // deleted topics that members still subscribe to
 	watched     map[string]bool          // the topics for which it is in the groups' watchers
+	failing     map[*Membership][]failure
 	queue       []groupEvent
 	recorded    chan struct{} // closed when the members are durable; nil = nobody waits
 	used        bool          // it has had members
@@ -94,6 +95,7 @@ func (g *coordinator) unlock() {
 	g.syncClassic()
 	// discard needs to know whether the group has ever had members.
 	g.used = g.used || g.machine.Members()+g.classic.status.Members > 0
+	g.pruneFailing()
 	g.account(g.memory())
 	earliest := g.schedule(g.deadline())
 	// In a cluster the events may wait for other nodes, so another goroutine carries them out.

@@ -5,6 +5,7 @@ const (
 	coordinatorMemory = 2 << 10
 	memberMemory      = 1 << 10
 	partitionMemory   = 128 // that a group reads
+	failureMemory     = 640 // with the name of its topic and its error
 )
 
 // memory estimates the bytes that all groups take in the coordinator. Members are never refused for memory, because they
@@ -26,6 +27,9 @@ func (g *coordinator) memory() int {
 	bytes := coordinatorMemory + memberMemory*(g.machine.Members()+g.classic.status.Members)
 	for _, t := range g.topics {
 		bytes += partitionMemory * t.count
+	}
+	for _, list := range g.failing {
+		bytes += failureMemory * len(list)
 	}
 	for _, usage := range g.classic.usage {
 		bytes += usage.Bytes

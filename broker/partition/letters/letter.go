@@ -58,12 +58,13 @@ func Ranges(from map[uint32]uint64, topic uint64, partitions int, source uint32,
 	}
 }
 
-// LetterSource identifies the queue that a dead letter comes from.
+// LetterSource identifies the queue or consumer group that a dead letter comes from.
 type LetterSource struct {
 	Topic        string
 	Partition    uint32
 	Subscription string
 	Generation   uint32
+	Group        []byte `json:",omitempty"` // in place of Subscription and Generation; it need not be UTF-8
 
 	// Since is the time of the queue's last rewind, in ns since 1970, or 0. A replayed job can die again, so earlier letters
 	// are not taken for its new one, and no new letter bears an earlier time.
@@ -112,7 +113,7 @@ func (s *LetterSource) prefix(d *queue.Dying, now int64, lacks string) (h protoc
 	put(jobwire.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10))
 	put(jobwire.HeaderOriginOffset, strconv.FormatUint(d.Offset, 10))
 	put(jobwire.HeaderSubscription, s.Subscription)
-	put(jobwire.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10))
+	put(s.identity())
 	put(jobwire.HeaderAttempts, strconv.FormatUint(uint64(d.Attempts), 10))
 	put(jobwire.HeaderFirstDelivery, stamp(d.FirstDelivery))
 	put(jobwire.HeaderLastDelivery, stamp(d.LastDelivery))
@@ -123,6 +124,19 @@ func (s *LetterSource) prefix(d *queue.Dying, now int64, lacks string) (h protoc
 	put(jobwire.HeaderDeadAt, stamp(max(now, s.Since, 1)))
 	return h
 }
+
+// identity returns the header that tells the source's letters from the others of its partition.
+func (s *LetterSource) identity() (name, value string) {
+	if s.isGroup() {
+		return jobwire.HeaderOriginGroup, string(s.Group)
+	}
+	return jobwire.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10)
+}
+
+func (s *LetterSource) isGroup() bool { return len(s.Group) > 0 }
+
+// reader returns the name of the queue or group, which share their access rules.
+func (s *LetterSource) reader() string { return s.Subscription + string(s.Group) }
 
 // stamp formats a time; 0 is unknown.
 func stamp(ns int64) string {
@@ -135,12 +149,13 @@ func stamp(ns int64) string {
 // Offset reports whether a dead letter with these headers comes from the queue s, and returns the offset of its message
 // there. A letter from before the queue's last rewind does not count.
 func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
+	h, _ = jobwire.SplitDeadLetterHeaders(h) // the message's own headers may have the same names
 	is := func(name, want string) bool {
 		got, ok := h.Get(name)
 		return ok && string(got) == want
 	}
 	if !is(jobwire.HeaderOriginTopic, s.Topic) || !is(jobwire.HeaderOriginPartition, strconv.FormatUint(uint64(s.Partition), 10)) ||
-		!is(jobwire.HeaderGeneration, strconv.FormatUint(uint64(s.Generation), 10)) {
+		!is(s.identity()) {
 		return 0, false
 	}
 	if s.Since != 0 && deadBefore(h, s.Since) {

@@ -27,7 +27,7 @@ func isRefusal(err error) bool {
 func (r *Receiver) admit(ctx context.Context, source *LetterSource, bytes int64) error {
 	log, err := r.log.Ready()
 	topic := r.log.Topic.Name()
-	if err != nil || topic != source.Topic+protocol.DeadLetterSuffix || !r.log.Node.Restricted.Has(source.Topic, source.Subscription) {
+	if err != nil || topic != source.Topic+protocol.DeadLetterSuffix || !r.log.Node.Restricted.Has(source.Topic, source.reader()) {
 		return err
 	}
 	settings, stored := r.log.Topic.Settings(), log.Usage().Published
@@ -37,7 +37,7 @@ func (r *Receiver) admit(ctx context.Context, source *LetterSource, bytes int64)
 	}
 	refuse := func(cause, remedy string) error {
 		return &protocol.Error{Code: protocol.Quota,
-			Detail: fmt.Sprintf("the dead letters of the restricted queue %s wait, because %s %s", source.Subscription, topic, cause),
+			Detail: fmt.Sprintf("the dead letters of the restricted queue %s wait, because %s %s", source.reader(), topic, cause),
 			Hint:   remedy + "; " + permission.RestrictedAdvice}
 	}
 	if r.log.Node.Store.PressureOf(stored*int64(settings.Partitions)) != storage.PressureNone {
@@ -62,8 +62,12 @@ type newestLetters struct {
 // add is given the partition's letters in order, and keeps track of where the latest unbroken sequence of letters from
 // one queue begins.
 func (n *newestLetters) add(letter *protocol.Record) {
-	topic, _ := letter.Headers.Get(jobwire.HeaderOriginTopic)
-	queue, _ := letter.Headers.Get(jobwire.HeaderSubscription)
+	facts, _ := jobwire.SplitDeadLetterHeaders(letter.Headers)
+	topic, _ := facts.Get(jobwire.HeaderOriginTopic)
+	queue, ofQueue := facts.Get(jobwire.HeaderSubscription)
+	if !ofQueue {
+		queue, _ = facts.Get(jobwire.HeaderOriginGroup)
+	}
 	if string(topic) != n.topic || string(queue) != n.queue {
 		n.topic, n.queue, n.base = string(topic), string(queue), n.end
 	}
@@ -93,7 +97,7 @@ func (r *Receiver) hasLettersOfOthers(ctx context.Context, source *LetterSource)
 		if to < visible {
 			continue
 		}
-		if newest.topic == source.Topic && newest.queue == source.Subscription {
+		if newest.topic == source.Topic && newest.queue == source.reader() {
 			return newest.base > first, nil
 		}
 		return newest.end > first, nil

@@ -79,6 +79,9 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 // backup reuses offsets, so the letter may be that of a message of the topic that it has replaced. See
 // LetterQuery.Restored.
 func (r *Receiver) predates(q *LetterQuery, offset uint64, letter *protocol.Record) bool {
+	if q.Source.isGroup() && r.host.Settled(letter.Offset) { // after a seek, the record can die again
+		return true
+	}
 	if q.Restored == 0 || !deadBefore(letter.Headers, q.Restored) {
 		return false
 	}

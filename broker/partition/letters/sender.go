@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -66,11 +67,14 @@ type Sender struct {
 	host SenderHost
 
 	refused map[uint32]int64 // by generation, the steady time of a recent refusal; guarded by Mover.turn
+
+	groupTurn env.LongLock // held while a letter of a group is sent
+	lastRun   groupRun     // guarded by groupTurn
 }
 
 // NewSender returns the Sender of a partition.
 func NewSender(log *partlog.Log, host SenderHost) *Sender {
-	return &Sender{log: log, host: host, refused: make(map[uint32]int64)}
+	return &Sender{log: log, host: host, refused: make(map[uint32]int64), groupTurn: env.NewLongLock()}
 }
 
 // moveAll writes the dead letters of each queue of the partition, until none is left or the queue has failed. One
@@ -135,7 +139,7 @@ func (s *Sender) moveSome(ctx context.Context, generation uint32) (more bool, er
 	return true, nil
 }
 
-// queueSender sends the dead letters of one queue in one partition. It holds no lock of the source.
+// queueSender sends the dead letters of one queue or group in one partition. It holds no lock of the source.
 type queueSender struct {
 	*Sender
 	source LetterSource

@@ -40,6 +40,9 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 	if mark == protocol.NotRedriven {
 		return nil
 	}
+	if mark == protocol.MarkOnlyGroup { // it is stored as it is, and waits for a group of that name
+		return t.RequireLevel(meta.LevelGroupLetters)
+	}
 	addressee, numbered := prelude.RedrivenTo()
 	for generation, name := range t.Queues {
 		isAddressee := numbered && generation == addressee || prelude.Names(name)

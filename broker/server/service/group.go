@@ -164,3 +164,18 @@ var _ = serve(protocol.OpSeek, func(c *call, m *protocol.Seek) (Reply, error) {
 	}
 	return Counted{&protocol.SeekReply{Items: items}, len(items)}, nil
 })
+
+// GROUP_DEAD_LETTER needs no right on the dead-letter topic. As for a queue, the broker writes the letter itself.
+var _ = serve(protocol.OpGroupDeadLetter, func(c *call, m *protocol.GroupDeadLetter) (Reply, error) {
+	if err := protocol.ValidGroup(m.Group); err != nil {
+		return nil, err
+	}
+	if m.Epoch == 0 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "GROUP_DEAD_LETTER without an owner epoch"}
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	return nil, Interrupted(c.ctx, p.StoreGroupLetter(c.ctx, m))
+})

@@ -26,7 +26,8 @@ var _ = serve(protocol.OpHealth, func(c *call, m *adminwire.Health) (Reply, erro
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
 		notices := health.Describe(c.Broker.Warnings(), named, whole)
-		notices = append(notices, c.Monitor.Notices(health.Reader{Topic: named, Queue: namedQueue, ID: c.mayDescribeID, Whole: whole})...)
+		reader := health.Reader{Topic: named, Queue: namedQueue, ID: c.mayDescribeID, Content: c.mayRead, Whole: whole}
+		notices = append(notices, c.Monitor.Notices(reader)...)
 		if whole {
 			mayListUsers := c.may(protocol.RightAdmin, access.ResourceCluster, "")
 			notices = append(notices, c.Monitor.Credentials().Status().Notices(mayListUsers)...)

@@ -76,6 +76,9 @@ var Show = cli.Command{
 		"first retained record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is " +
 		"the records committed per second, without those that retention or a trim has removed.\n" +
 		markHelp +
+		"# Failing records\n" +
+		"If the handler of a Go member fails on a record, its partition waits. Up to 20 such records are listed with " +
+		"their errors, in JSON as activity.failing.\n" +
 		"# JSON and CSV\n" +
 		"With -o json: " +
 		`{"group","state","generation","lag","lag_seconds","members":[{"member","client","instance","phase","since","session_seconds","quiet_seconds","partitions","lag","lag_seconds","rate","mark"}],"partitions":[{"topic","partition","committed","end","lag","lag_seconds","owner","client","epoch","moving","rate","problem"}]}.` + "\n" +
@@ -146,6 +149,10 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 			lag, behindText(facts.LagSeconds))
 		fmt.Fprintln(w, explained.Diagnosis)
 		inner := &cli.Call{World: cli.World{Stdout: w}}
+		if len(explained.Failing) > 0 {
+			fmt.Fprintln(w)
+			_ = failingRows(inner, explained.Failing, c.Now()) // w keeps its error
+		}
 		if len(facts.Members) > 0 {
 			fmt.Fprintln(w)
 			_ = memberRows(inner, facts.Members, over > 0) // w keeps its error
@@ -199,6 +206,17 @@ func memberRows(c *cli.Call, list []MemberFacts, rates bool) error {
 			row = append(row, cell(c, m.Rate, rateText))
 		}
 		out.Add(append(row, m.Mark)...)
+	}
+	return out.Flush()
+}
+
+// failingRows prints a row for each record that holds up its partition.
+func failingRows(c *cli.Call, list []activity.FailingRecord, now time.Time) error {
+	out := c.Rows("failing_record", "attempts", "since", "error")
+	for i := range list {
+		r := &list[i]
+		since := cli.HumanSpan(max(0, now.Sub(r.Since))) + " ago"
+		out.Add(r.Address().String(), r.Attempts, since, verb.FirstLine(r.Error, protocol.MaxFailingError))
 	}
 	return out.Flush()
 }

@@ -30,10 +30,14 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		return err
 	}
 	asText := c.Output.String() == string(cli.OutputText)
-	out := c.Rows("dead_letter", "origin", "subscription", "attempts", "died", "reason", "error", "redriven")
-	if asText {
-		out = c.Rows("dead_letter", "origin", "subscription", "attempts", "died", "reason")
+	columns := []string{"dead_letter", "origin", "subscription", "attempts", "died", "reason"}
+	if !asText {
+		columns = append(columns, "error", "redriven")
 	}
+	if !asText && c.Output != cli.OutputCSV { // CSV keeps the columns that released programs expect
+		columns = append(columns, "group")
+	}
+	out := c.Rows(columns...)
 	now, left := c.Now(), most
 	flows, cancelled := jobtrack.NewCancellationChecker(cl, time.Now), 0
 	err = s.Each(ctx, func(d *jobs.Letter) error {
@@ -48,9 +52,11 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 			why = "(flow cancelled) " + why
 		}
 		if asText {
-			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, 70))
+			out.Add(facts.DeadLetter, facts.Origin, d.FailedIn(), facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, 70))
 		} else {
-			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason, facts.Error, facts.Redriven)
+			row := []any{facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason,
+				facts.Error, facts.Redriven, facts.Group}
+			out.Add(row[:len(columns)]...)
 		}
 		return out.Err()
 	})
@@ -101,7 +107,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	}
 	groups := jobs.LetterGroups{}
 	err = s.Each(ctx, func(d *jobs.Letter) error {
-		name := map[string]string{"reason": d.Why(), "queue": d.Subscription, "subscription": d.Subscription, "holder": d.Holder}[by]
+		name := map[string]string{"reason": d.Why(), "queue": d.FailedIn(), "subscription": d.FailedIn(), "holder": d.Holder}[by]
 		if by == "pattern" {
 			name = d.Pattern()
 		}
@@ -124,12 +130,20 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	// CSV keeps the columns that released programs expect.
 	if c.Output != cli.OutputCSV && by != "queue" && by != "subscription" {
 		columns = append(columns, "queues")
+		if !asText {
+			columns = append(columns, "groups")
+		}
 	}
 	out := c.Rows(columns...)
 	for _, g := range groups.Sorted() {
 		row := []any{g.Count, g.Name, recordjson.TimeText(g.First), recordjson.TimeText(g.Last), g.Example.String(), append([]string{}, g.Queues...)}
+		row = append(row, append([]string{}, g.Groups...))
 		if asText {
-			row = []any{g.Count, verb.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(g.Queues, ", ")}
+			failedIn := g.Queues
+			for _, group := range g.Groups {
+				failedIn = append(failedIn, "group "+group)
+			}
+			row = []any{g.Count, verb.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(failedIn, ", ")}
 		}
 		out.Add(row[:len(columns)]...)
 	}
@@ -236,6 +250,7 @@ func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *jobs.Lett
 	return c.Object(facts, func(w io.Writer) {
 		table := cli.NewTextTable()
 		for _, row := range [][2]string{{"dead letter", facts.DeadLetter}, {"origin", facts.Origin}, {"queue", facts.Subscription},
+			{"group", facts.Group},
 			{"attempts", fmt.Sprint(facts.Attempts)}, {"first delivery", facts.FirstDelivery}, {"last delivery", facts.LastDelivery},
 			{"last holder", facts.LastHolder}, {"reason", facts.Reason}, {"died", facts.Died}, {"redriven", fmt.Sprint(facts.Redriven)},
 			{"lacks", facts.Incomplete}, {"key", string(d.Record.Key)}} {

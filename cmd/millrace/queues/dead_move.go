@@ -62,7 +62,8 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		expected = min(expected, m.Limit)
 	}
 	if len(tally.Queues) > 1 {
-		c.Notice("these are the letters of several queues (%s); --queue selects those of one", countsByQueue(tally.Queues))
+		c.Notice("these are the letters of several queues or groups (%s); --queue or --group selects those of one",
+			countsByQueue(tally.Queues))
 	}
 	if expected == 0 {
 		noteQueuesWithLetters(ctx, c, s)
@@ -107,17 +108,23 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	return errors.Join(printErr, err)
 }
 
-// noteQueuesWithLetters is called when a command has found no dead letters. If --queue was given, it names the queues
-// that do have letters, in case the name was mistyped.
+// noteQueuesWithLetters is called when a command has found no dead letters. It explains messages that do not count as
+// letters. With --queue or --group, it names those that do have letters, in case the name was mistyped.
 func noteQueuesWithLetters(ctx context.Context, c *cli.Call, s jobs.LetterSelection) {
-	asked := s.Queue
-	if asked == "" {
+	for _, topic := range s.WithoutQueue(ctx) {
+		c.Notice("%s has messages, which count as dead letters only once it has their queue: "+
+			"millrace queues create %[1]s dead-letters", topic)
+	}
+	asked := "queue " + s.Queue
+	if s.Group != "" {
+		asked = "group " + display.Escape(s.Group)
+	} else if s.Queue == "" {
 		return
 	}
-	s.Queue = ""
+	s.Queue, s.Group = "", ""
 	tally, err := s.Count(ctx, 0)
 	if err == nil && len(tally.Queues) > 0 { // the result stands without the notice
-		c.Notice("found no dead letter of the queue %s, but %s", asked, countsByQueue(tally.Queues))
+		c.Notice("found no dead letter of the %s, but %s", asked, countsByQueue(tally.Queues))
 	}
 }
 

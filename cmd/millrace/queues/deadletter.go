@@ -20,6 +20,7 @@ type DeadFilter struct {
 	origin string         // topic; empty = any
 
 	Queue    string // that failed the job; empty = any
+	Group    string // the consumer group that gave up the record; empty = any
 	Pattern  string // of reason and error, as GroupDead prints it; empty = any
 	Contains string // text in the error, key, value or a header's value, in any case
 
@@ -31,7 +32,8 @@ type DeadFilter struct {
 // Several topics can share a dead-letter topic, so it also stores in f the source topic to which the selection is
 // limited.
 func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (jobs.LetterSelection, error) {
-	filter := jobs.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Pattern: f.Pattern, Contains: f.Contains}
+	filter := jobs.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Group: f.Group,
+		Pattern: f.Pattern, Contains: f.Contains}
 	if f.Address.Topic != "" {
 		filter.Addresses = map[protocol.Address]bool{f.Address: true}
 	}

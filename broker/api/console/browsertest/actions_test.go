@@ -128,7 +128,7 @@ func deadLetters(t *testing.T, b *browser, c *client.Client) {
 	b.check("order-7100")
 	b.check("order-7101")
 	b.click("main button", "Redrive selected")
-	b.see("dialog .note.warn", "each to the queue that failed it")
+	b.see("dialog .note.warn", "each to the queue or group that failed it")
 	b.screenshots("redrive")
 	b.click("dialog button", "Redrive")
 	b.see("#notices", "Redrove 2 dead letters.")

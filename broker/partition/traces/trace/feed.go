@@ -96,7 +96,9 @@ func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uin
 		// The size of the frame is left out, because it would be taken for that of the flow's batch.
 		e.Reason = strings.TrimSuffix(step+", "+batchText(1, p), ", ")
 	}
-	if generation, addressed := flow.Addressee(p); addressed {
+	if p.RedriveMark() == protocol.MarkOnlyGroup { // the frame has only a hash of its name
+		e.Reason = strings.TrimPrefix(e.Reason+", only for the group that gave it up", ", ")
+	} else if generation, addressed := flow.Addressee(p); addressed {
 		e.Reason = strings.TrimPrefix(e.Reason+", only for queue "+f.name(generation), ", ")
 	}
 	f.add(e)

@@ -9,7 +9,7 @@ import { Selection } from '../selection.js';
 import { holdsDeadLetters, unsettled } from '../queue.js';
 
 const verbs = {
-  redrive: ['Redrive', 'will return, each to the queue that failed it', 'Redrove'],
+  redrive: ['Redrive', 'will return, each to the queue or group that failed it', 'Redrove'],
   drop: ['Drop', 'will be discarded', 'Dropped'],
 };
 
@@ -43,35 +43,40 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
   const queue = ownQueue ?? (view.query.queue || undefined);
   const target = path`/topics/${topic}/dead-letters`;
   const { pattern, contains, match, after } = view.query;
-  const searches = Boolean(contains || match) || queue !== ownQueue;
+  const group = ownQueue ? undefined : view.query.group || undefined;
+  const searches = Boolean(contains || match || group) || queue !== ownQueue;
   const queueLink = name => (queue ? name : link(view.href({ queue: name, after: undefined }), name));
+  const groupLink = name => ['group ', group ? name : link(view.href({ group: name, after: undefined }), name)];
   const denied = lacks('topic', 'write');
   const selection = new Selection(d => d.dead_letter);
   const buttons = (filter, suffix = '') => actions(
-    button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, contains, match, ...filter() }), { denied }),
-    button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, contains, match, ...filter() }), { kind: 'danger', denied }));
+    button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, group, contains, match, ...filter() }), { denied }),
+    button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, group, contains, match, ...filter() }), { kind: 'danger', denied }));
+  const failedIn = ({ queues = [], groups = [] }) => [...queues.map(queueLink), ...groups.map(groupLink)].map((name, i) => [i > 0 && ', ', name]);
   const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
     ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
-    ['Queue', r => r.queues?.map((name, i) => [i > 0 && ', ', queueLink(name)])], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
-  const letters = list => [['Message', d => traceLink(d.origin)], ['Queue', d => d.subscription && queueLink(d.subscription)], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
+    ['Queue', failedIn], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
+  const letters = list => [['Message', d => traceLink(d.origin)], ['Queue', d => (d.group ? groupLink(d.group) : d.subscription && queueLink(d.subscription))], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
     ['Key', d => preview(d, 'key', 40)], ...headerColumns(view, list), ['Error', d => [d.flow_cancelled && [badge('flow cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
   // If the queue in the search has no letters, it may be mistyped, so this looks for queues that have some.
   const loadReasons = async () => {
-    const list = await view.get(`${target}/reasons`, { queue, contains, match, by: 'pattern', partial: true });
+    const list = await view.get(`${target}/reasons`, { queue, group, contains, match, by: 'pattern', partial: true });
     if (list.total > 0 || queue === ownQueue) return list;
     const sample = await view.get(target, { contains, match, limit: 50, partial: true });
     return { ...list, others: [...new Set(sample.dead_letters.map(d => d.subscription).filter(Boolean))].sort() };
   };
-  const emptyText = ({ others }) => {
+  const emptyText = ({ others, topics_without_queue: unqueued }) => {
+    if (unqueued) return `The messages in ${unqueued.join(', ')} count as dead letters only once that topic has a queue named dead-letters.`;
     if (others?.length) return `No dead letter of ${queue} matches. Queues with dead letters include ${others.join(', ')}.`;
-    return contains || match ? 'No dead letter matches.' : 'There are no dead letters.';
+    return contains || match || group ? 'No dead letter matches.' : 'There are no dead letters.';
   };
   return [
-    view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), headerField(view), !ownQueue && field('Queue', 'queue', { value: queue })),
+    view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), headerField(view), !ownQueue && field('Queue', 'queue', { value: queue }),
+      !ownQueue && field('Group', 'group', { value: group })),
     view.live(30, loadReasons, list => [omitted(list),
       card(`${plural(list.total, searches ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
         table(reasons, list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), searches ? ' all matches' : ' all'))]),
-    view.live(30, () => view.get(target, { queue, pattern, contains, match, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
+    view.live(30, () => view.get(target, { queue, group, pattern, contains, match, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
       const shown = table([selection.column(list), ...letters(list)], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
         card(pattern ? 'Messages with the selected error' : 'Messages', [list.length > 0 && selection.bar(buttons(() => ({ letters: selection.ids }), ' selected')), shown],

@@ -1,8 +1,9 @@
 // The list of consumer groups, and one group.
 import { bound, path } from '../api.js';
 import { Chart } from '../chart.js';
-import { ask, badge, button, card, field, h, heading, link, muted, note, notify, table, tiles } from '../dom.js';
+import { ask, badge, button, card, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
 import { compact, count, duration, plural, relative, sum, timeHelp, understoodTime } from '../format.js';
+import { traceLink } from '../message.js';
 import { atLeast } from '../partial.js';
 import { diagnosisBadge, diagnosisNote } from './diagnosis.js';
 
@@ -57,6 +58,12 @@ async function seek(view, name) {
   view.refresh();
 }
 
+function failingRecords({ failing, partitions_failing: total }) {
+  const columns = [['Record', r => traceLink(`${r.topic}/${r.partition}@${r.offset}`)], ['Attempts', r => count(r.attempts), 'number'],
+    ['Since', r => relative(r.since), 'number'], ['Error', r => (r.error ? mono(r.error) : muted('not shown')), 'wide']];
+  return failing && card(plural(total, 'failing record'), table(columns, failing));
+}
+
 function groupDetails(g) {
   const memberName = m => m.instance || m.client || m.id;
   const owners = new Map(g.members.map(m => [m.id, memberName(m)]));
@@ -83,6 +90,6 @@ export async function groupPage(view, name) {
     view.live(2, sample, g => [
       diagnosisNote(g.activity), missing(g, 'Topics'),
       tiles(['State', g.state], ['Members', count(g.member_count)], ['Lag', lag(g)], ['Lag in time', lagTime(g)]),
-      charts, groupDetails(g)]),
+      failingRecords(g.activity), charts, groupDetails(g)]),
   ];
 }

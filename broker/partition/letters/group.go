@@ -1,0 +1,94 @@
+package letters
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// repeatWindow is how many of the newest letters are searched for one that a group has stored already. A group
+	// records nothing before its letter, so it has no mark from which to search.
+	repeatWindow = 1000
+	// maxHolder bounds the name of a member, in bytes.
+	maxHolder = 200
+)
+
+// groupRun is an owner of the partition whose records from next on have no letters. It spares the owner a search for
+// each of many letters.
+type groupRun struct {
+	group string
+	epoch uint32
+	next  uint64
+}
+
+func (r groupRun) covers(m *protocol.GroupDeadLetter) bool {
+	return r.group == m.Group && r.epoch == m.Epoch && r.next <= m.Offset
+}
+
+// SendForGroup stores the dead letter of a record that a consumer group has given up, unless that letter is waiting
+// already. The caller has checked that the member owns the partition, and that the offset is visible.
+//
+// Durability: the letter is committed.
+func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) error {
+	topic := s.log.Topic.Name()
+	to, err := s.host.Target(ctx, topic+protocol.DeadLetterSuffix)
+	if err != nil {
+		return err
+	}
+	s.groupTurn.Lock() // a request that timed out may still be running when its repeat arrives
+	defer s.groupTurn.Unlock()
+	mayExist := !s.lastRun.covers(m)
+	s.lastRun = groupRun{}
+	sender := queueSender{s, LetterSource{Topic: topic, Partition: s.log.Number, Group: []byte(m.Group)}, to}
+	dying := dyingOf(m, s.log.Node.Now())
+	if mayExist {
+		if found, err := sender.findRecent(ctx, dying); found || err != nil {
+			return err
+		}
+	}
+	// If send stores nothing without an error, it has found the letter that a former leader sent.
+	if _, err := sender.send(ctx, []queue.Dying{dying}, false); err != nil {
+		return err
+	}
+	s.lastRun = groupRun{m.Group, m.Epoch, m.Offset + 1}
+	return nil
+}
+
+// dyingOf describes a group's record as a queue describes a job that its worker has rejected.
+func dyingOf(m *protocol.GroupDeadLetter, now int64) queue.Dying {
+	age := time.Duration(min(m.AgeMillis, uint64(now/int64(time.Millisecond)))) * time.Millisecond
+	return queue.Dying{
+		Offset:        m.Offset,
+		Attempts:      uint16(min(m.Attempts, math.MaxUint16)),
+		Reason:        display.Clip(queue.ReasonRejected+m.Error, protocol.MaxReason),
+		Holder:        display.Clip(m.Holder, maxHolder),
+		FirstDelivery: now - int64(age),
+		LastDelivery:  now,
+	}
+}
+
+// findRecent reports whether the letter of a group's record is waiting among the newest letters.
+func (s *queueSender) findRecent(ctx context.Context, d queue.Dying) (found bool, err error) {
+	r := s.log.Storage.FrameReader()
+	defer r.Close()
+	record, _, err := logread.Record(r, d.Offset)
+	if err != nil {
+		return false, nil // compose decides what the error means
+	}
+	source := s.source
+	source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
+	target := Partition(source.Partition, s.to.Partitions())
+	end, err := s.to.End(ctx, target)
+	if err != nil {
+		return false, err
+	}
+	query := LetterQuery{Source: source, Offsets: []uint64{d.Offset}, From: end - min(end, repeatWindow)}
+	have, err := s.to.Find(ctx, target, &query)
+	return len(have) > 0, err
+}

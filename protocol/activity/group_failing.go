@@ -1,0 +1,61 @@
+package activity
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxFailingListed bounds GroupActivity.Failing, which must fit in a control frame.
+const maxFailingListed = 20
+
+// FailingRecord is a record on which a group's handler fails. Its partition waits for it.
+type FailingRecord struct {
+	Topic     string    `json:"topic"`
+	Partition uint32    `json:"partition"`
+	Offset    uint64    `json:"offset"`
+	Attempts  uint32    `json:"attempts"`
+	Since     time.Time `json:"since" doc:"The first failure."`
+	Error     string    `json:"error,omitzero" doc:"Of the last attempt. Absent if the user may not read the topic."`
+}
+
+// Address returns where the record is.
+func (r *FailingRecord) Address() protocol.Address {
+	return protocol.Address{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}
+}
+
+// LongestFailingFirst orders failing records.
+func LongestFailingFirst(a, b FailingRecord) int {
+	return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+}
+
+// Describe says what holds up a group and what to do, as the rest of a sentence about the group or its handler.
+// others is the number of further partitions that are held up.
+func (r *FailingRecord) Describe(group string, others int) string {
+	text := fmt.Sprintf("has failed %s on %s", display.Count(r.Attempts, "time"), r.Address())
+	if r.Error != "" {
+		text += fmt.Sprintf(" with %q", display.Clip(r.Error, 120))
+	}
+	text += ", which holds up that partition"
+	if others > 0 {
+		text += ", and fails in " + display.Count(others, "other partition")
+	}
+	return text + fmt.Sprintf("; fix the handler, make it return client.Dead, or skip the record with "+
+		"millrace groups seek %s %s/%d --to %d", display.ShellWord(group), r.Topic, r.Partition, r.Offset+1)
+}
+
+// NoteFailing adds the records that hold up the group's partitions. They become its diagnosis, unless an outage is.
+func (g *GroupActivity) NoteFailing(group string, records []FailingRecord) {
+	if len(records) == 0 {
+		return
+	}
+	slices.SortFunc(records, LongestFailingFirst)
+	g.Failing, g.FailingPartitions = records[:min(len(records), maxFailingListed)], len(records)
+	if g.State != Unavailable {
+		g.State, g.Diagnosis = Failing, "The handler "+records[0].Describe(group, len(records)-1)
+	}
+}

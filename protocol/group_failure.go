@@ -1,0 +1,44 @@
+package protocol
+
+// Limits of GROUP_FAILING, which keep it within one control frame.
+const (
+	MaxGroupFailing = 100 // records
+	MaxFailingError = 256 // bytes of a record's error
+)
+
+// GroupFailing names the records that hold up a member's partitions, for GROUP_ACTIVITY and HEALTH. It replaces the
+// member's last list. The coordinator keeps the list in memory while the membership lasts, so the member repeats it
+// with each heartbeat, unless it is empty. An item counts only while the member owns its partition under its epoch.
+//
+//wire:message label=GROUP_FAILING
+type GroupFailing struct {
+	Member uint64
+	Items  []GroupFailure `wire:"max=MaxGroupFailing"`
+}
+
+// GroupFailure is a record on which a member's handler fails.
+type GroupFailure struct {
+	Topic     string
+	Partition uint32
+	Epoch     uint32 // owner epoch
+	Offset    uint64
+	Attempts  uint32
+	AgeMillis uint64 // since the first failure
+	Error     string // of the last attempt; the broker keeps 256 bytes
+}
+
+// GroupDeadLetter stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic.
+// It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the
+// partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition.
+//
+//wire:message label=GROUP_DEAD_LETTER
+type GroupDeadLetter struct {
+	Partition uint32
+	Group     string
+	Epoch     uint32 // owner epoch; not 0
+	Offset    uint64
+	Attempts  uint32
+	AgeMillis uint64 // since the first failure
+	Holder    string // the member's name, for display; the broker keeps 200 bytes
+	Error     string // the broker keeps 1,024 bytes
+}
