@@ -158,8 +158,9 @@ func (s *Server) health() health {
 		h.Notices = append(h.Notices, status.Describe(b.Warnings(), named, true)...)
 		if m := c.Monitor(); m != nil {
 			everyName := func(string) bool { return true }
-			withoutAuth := func(string) bool { return hidden == nil } // IDs and errors otherwise need a login
-			reader := status.Reader{Topic: named, Queue: everyName, ID: withoutAuth, Content: withoutAuth, Whole: true}
+			namedID := func(string) bool { return hidden == nil } // with auth = on, IDs are not shown without a login
+			noContent := func(string) bool { return false }
+			reader := status.Reader{Topic: named, Queue: everyName, ID: namedID, Content: noContent, Whole: true}
 			h.Notices = append(h.Notices, m.Notices(reader)...)
 			h.Notices = append(h.Notices, m.Credentials().Status().Notices(false)...)
 		}

@@ -193,6 +193,8 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(reachesNoTopic, protocol.OpTxnInit, protocol.OpTxnEnd, protocol.OpTxnList)
 		classify(filtersFaults, protocol.OpTxnDescribe, protocol.OpTxnForce) // TestTransactionalIDsHaveRightsOfTheirOwn
 		classify(needsAnAllowedRequest, protocol.OpSettle, protocol.OpGroupHeartbeat, protocol.OpGroupReleased)
+		classify(needsAnAllowedRequest, protocol.OpGroupFailing)
+		classify(byKey, protocol.OpGroupDeadLetter)
 
 		for _, spec := range protocol.Opcodes {
 			if spec.Since == 0 {

@@ -37,7 +37,8 @@ type adviceCase struct {
 }
 
 func allAdviceCases() []adviceCase {
-	return slices.Concat(settingAdvice, existsAdvice, queueAdvice, backlogAdvice, letterAdvice, flowAdvice, holdAdvice)
+	return slices.Concat(settingAdvice, existsAdvice, queueAdvice, backlogAdvice, letterAdvice, flowAdvice, holdAdvice,
+		groupAdvice)
 }
 
 func TestFollowingAdviceGivesTheUserWhatTheyWanted(t *testing.T) {

@@ -18,19 +18,21 @@ import (
 
 // unused has the reason for each setting and operation that the simulation does not use.
 var unused = map[string]string{
-	"operation VERIFY":        "reserved",
-	"operation JOBS":          "reserved",
-	"operation CONFIG":        "served by the command, whose process the simulated nodes lack",
-	"operation LOG_LEVEL":     "served by the command, whose process the simulated nodes lack",
-	"operation LOG_LINES":     "served by the command, whose process the simulated nodes lack",
-	"operation GROUP_CALL":    "only the gateway sends it; its simulation uses it",
-	"operation GROUP_INSPECT": "only the gateway sends it; its simulation uses it",
-	"operation SCRAM_LIST":    "only the gateway sends it; it is routed like USER_LIST",
-	"operation ACL_LIST":      "only released clients send it; it is routed like RULE_LIST",
-	"operation ACL_PUT":       "only released clients send it; it shares its handler with RULE_CHANGE",
-	"operation ACL_DELETE":    "only released clients send it; it shares its handler with RULE_CHANGE",
-	"operation ACL_CHECK":     "only released clients send it; it is RULE_CHECK without an address",
-	"operation ACL_EDIT":      "only released gateways send it; it is committed like RULE_CHANGE",
+	"operation VERIFY":            "reserved",
+	"operation JOBS":              "reserved",
+	"operation CONFIG":            "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LEVEL":         "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LINES":         "served by the command, whose process the simulated nodes lack",
+	"operation GROUP_CALL":        "only the gateway sends it; its simulation uses it",
+	"operation GROUP_INSPECT":     "only the gateway sends it; its simulation uses it",
+	"operation GROUP_FAILING":     "it changes no stored state, and is routed like GROUP_HEARTBEAT",
+	"operation GROUP_DEAD_LETTER": "it stores its letter as a queue does; integration tests send it to clusters",
+	"operation SCRAM_LIST":        "only the gateway sends it; it is routed like USER_LIST",
+	"operation ACL_LIST":          "only released clients send it; it is routed like RULE_LIST",
+	"operation ACL_PUT":           "only released clients send it; it shares its handler with RULE_CHANGE",
+	"operation ACL_DELETE":        "only released clients send it; it shares its handler with RULE_CHANGE",
+	"operation ACL_CHECK":         "only released clients send it; it is RULE_CHECK without an address",
+	"operation ACL_EDIT":          "only released gateways send it; it is committed like RULE_CHANGE",
 }
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.

@@ -55,13 +55,13 @@ type part struct {
 }
 
 // frames yields the frames that may have records of the batch. It skips the broker's own frames, those before the
-// batch, and those that are meant for one queue.
+// batch, and those that are meant for a queue or another group.
 func (b *Batch) frames(yield func(protocol.Frame) bool) {
 	for i := range b.parts {
 		for rest := b.parts[i].data; len(rest) > 0; {
 			f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 			rest = rest[len(f):]
-			if _, end := f.Span(); f.Opcode() != 0 || end <= b.first || flow.QueueOnly(f) {
+			if _, end := f.Span(); f.Opcode() != 0 || end <= b.first || flow.SkippedByGroup(f, b.claim.m.cfg.Group) {
 				continue
 			}
 			if !yield(f) || b.over {

@@ -72,6 +72,8 @@ type claim struct {
 	draining bool   // the subscription has ended; resubscribe when the loop has taken everything
 	explicit uint64 // highest offset that the application committed since the loop got its batch
 
+	failure *failure // guarded by the member's mu; nil = no record holds it up
+
 	// guarded by the member's mu; see Input
 	inTransaction bool   // an open transaction has consumed records
 	rewinds       bool   // a transaction was aborted, and its records have not been requested again yet

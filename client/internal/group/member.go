@@ -102,6 +102,7 @@ type Member struct {
 	commitAt        int64             // earliest time for the next COMMIT, after a retriable refusal
 	unansweredSince int64             // when the oldest unanswered GROUP_JOIN or heartbeat was sent; 0 = none
 	heartbeatFenced bool              // a heartbeat was fenced, so the member must rejoin
+	failuresChanged bool              // a record has begun or ceased to hold up a claim
 	leaving         bool              // the loop has ended or is stuck
 	goAway          bool              // the broker sent GOAWAY on this connection
 	left            bool              // GROUP_LEAVE was answered, or is not needed
@@ -432,9 +433,11 @@ func (m *Member) step() (due int64) {
 	if !brokerStopping && !m.joined && m.joinAt <= now {
 		m.join()
 	}
-	if now >= m.heartbeatAt {
+	heartbeatDue := now >= m.heartbeatAt
+	if heartbeatDue {
 		m.sendHeartbeat(now)
 	}
+	m.reportFailures(now, heartbeatDue)
 	// Check the heartbeats: the broker may have answered none for a whole session, or refused one.
 	m.mu.Lock()
 	fenced, timedOut := m.heartbeatFenced, m.unansweredSince != 0 && now-m.unansweredSince > int64(m.times.SessionMillis)*1e6

@@ -1,22 +1,130 @@
 package group
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file tells the broker what became of records that the handler of Work cannot handle. Work calls its functions
-// between calls of the handler, with no lock held.
+// This file tells the broker what became of records that the handler of Work cannot handle. Work calls noteHoldUp and
+// storeDeadLetter between calls of the handler, with no lock held.
+
+// letterPatience bounds the wait for a dead letter, during which the member's other partitions wait too.
+const letterPatience = 5 * time.Second
+
+// failure is a record that holds up a claim.
+type failure struct {
+	offset   uint64
+	attempts int
+	since    int64
+	text     string
+}
+
+func millisSince(then, now int64) uint64 { return uint64(time.Duration(now - then).Milliseconds()) }
 
 // noteHoldUp is called each time that the record at offset has failed alone or could not be read, with the number of
 // such attempts. When it no longer holds up the claim, cause is nil. There is no such last call if the member gives up
 // or loses the claim first. It must not block.
-func (m *Member) noteHoldUp(c *claim, offset uint64, attempts int, cause error) {}
+func (m *Member) noteHoldUp(c *claim, offset uint64, attempts int, cause error) {
+	var next *failure
+	if cause != nil {
+		text := queue.Shorten(queue.ReasonOf(cause), protocol.MaxFailingError)
+		next = &failure{offset: offset, attempts: attempts, since: m.failingSince(c, offset), text: text}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	sameRecord := next != nil && c.failure != nil && c.failure.offset == offset
+	c.failure = next
+	if !sameRecord { // further attempts are reported with the next heartbeat
+		m.failuresChanged = true
+		concurrent.Wake(m.wake)
+	}
+}
+
+// failingSince returns when the record at offset first failed alone, or the present time if it has not.
+func (m *Member) failingSince(c *claim, offset uint64) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if c.failure != nil && c.failure.offset == offset {
+		return c.failure.since
+	}
+	return m.now()
+}
+
+// reportFailures sends the records that hold up partitions to the coordinator, if they have changed. With repeat it
+// also sends a list that has not, because the coordinator forgets it in a reconnect or a failover.
+func (m *Member) reportFailures(now int64, repeat bool) {
+	if !m.joined || m.leaveSent {
+		return
+	}
+	msg := protocol.GroupFailing{Member: m.id}
+	m.mu.Lock()
+	changed := m.failuresChanged
+	m.failuresChanged = false
+	if changed || repeat {
+		msg.Items = m.failures(now)
+	}
+	m.mu.Unlock()
+	if !changed && len(msg.Items) == 0 {
+		return
+	}
+	// The list only informs operators, so a refusal changes nothing. A broker before 0.10.0 does not know the request.
+	m.conn.Start(&wire.Call{Then: func(*wire.Call) {}}, protocol.OpGroupFailing, 0, m.cfg.Group, msg.AppendTo(nil))
+}
+
+// failures lists the records that have failed the longest, as many as one request takes. The caller holds mu.
+func (m *Member) failures(now int64) (list []protocol.GroupFailure) {
+	for _, c := range m.order {
+		if f := c.failure; f != nil {
+			list = append(list, protocol.GroupFailure{
+				Topic: c.topic, Partition: c.partition, Epoch: c.epoch, Offset: f.offset,
+				Attempts: uint32(f.attempts), AgeMillis: millisSince(f.since, max(now, f.since)), Error: f.text,
+			})
+		}
+	}
+	slices.SortFunc(list, func(a, b protocol.GroupFailure) int { return cmp.Compare(b.AgeMillis, a.AgeMillis) })
+	return list[:min(len(list), protocol.MaxGroupFailing)]
+}
 
 // storeDeadLetter returns nil once a dead letter of r is durable. Only then does the claim's offset pass r. After an
 // error, r holds up the claim, and the handler gets it again. ctx is that of the handler.
 func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, attempts int, cause error) error {
-	return &protocol.Error{Code: protocol.Unsupported, Detail: "the broker keeps no dead letters of groups"}
+	since := m.failingSince(c, r.Offset)
+	msg := protocol.GroupDeadLetter{
+		Partition: c.partition, Group: m.cfg.Group, Epoch: c.epoch, Offset: r.Offset, Attempts: uint32(attempts),
+		AgeMillis: millisSince(since, m.now()), Holder: cmp.Or(m.cfg.Instance, m.peer.Name),
+		Error: queue.ReasonOf(cause),
+	}
+	ctx, cancel := context.WithTimeout(ctx, letterPatience)
+	defer cancel()
+	backoff := m.peer.NewBackoff()
+	for {
+		err := m.sendDeadLetter(ctx, c.topic, &msg)
+		if errors.Is(err, protocol.Unsupported) {
+			return fmt.Errorf("every broker must have finished the upgrade to 0.10.0: %w", err)
+		}
+		if err == nil || !wire.Retriable(err) || !m.peer.Pause(ctx, backoff.Next()) {
+			return err
+		}
+	}
+}
+
+// sendDeadLetter makes one attempt. The broker copies the record from its log, so the request has only its address.
+func (m *Member) sendDeadLetter(ctx context.Context, topic string, msg *protocol.GroupDeadLetter) error {
+	m.mu.Lock()
+	conn := m.sendConn
+	m.mu.Unlock()
+	if conn == nil {
+		return wire.ErrDisconnected
+	}
+	_, _, err := conn.Start(wire.NewCall(), protocol.OpGroupDeadLetter, 0, topic, msg.AppendTo(nil)).Wait(ctx)
+	return err
 }

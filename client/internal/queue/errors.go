@@ -50,11 +50,11 @@ func (e *SettleError) Is(target error) bool {
 // Unwrap returns the cause.
 func (e *SettleError) Unwrap() error { return e.Err }
 
-// reasonOf describes a handler's error for its dead letter. It adds the causes that the error's text leaves out. Of a
+// ReasonOf describes a handler's error for its dead letter. It adds the causes that the error's text leaves out. Of a
 // long text it keeps the end too, which is where Go errors have their cause, and it leaves room for a panic's stack.
-func reasonOf(err error) string {
+func ReasonOf(err error) string {
 	if p, ok := err.(*PanicError); ok {
-		return (&PanicError{Value: shorten(fmt.Sprint(p.Value), protocol.MaxReason/2), Stack: p.Stack}).Error()
+		return (&PanicError{Value: Shorten(fmt.Sprint(p.Value), protocol.MaxReason/2), Stack: p.Stack}).Error()
 	}
 	const maxCauses = 8
 	text := err.Error()
@@ -67,11 +67,11 @@ func reasonOf(err error) string {
 			text += "; caused by " + cause
 		}
 	}
-	return shorten(text, protocol.MaxReason-len("max-attempts: ")) // the broker prepends that
+	return Shorten(text, protocol.MaxReason-len("max-attempts: ")) // the broker prepends that
 }
 
-// shorten replaces the middle of a text that has more than limit bytes.
-func shorten(text string, limit int) string {
+// Shorten replaces the middle of a text that has more than limit bytes.
+func Shorten(text string, limit int) string {
 	const gap = " … "
 	if len(text) <= limit {
 		return text

@@ -138,7 +138,7 @@ func (c *consumer) snoozeAbandoned(now int64) {
 		endsSoon := c.shuttingDown || d.deadline-now <= int64(d.lease.part.visibility)/4
 		if leftAtLimit && endsSoon {
 			v := c.limitVerdict(d)
-			d.ownSettle = settle{verb: v.verb, millis: v.millis, reason: reasonOf(v), byApp: true}
+			d.ownSettle = settle{verb: v.verb, millis: v.millis, reason: ReasonOf(v), byApp: true}
 			c.enqueueDelivery(d)
 		}
 	}

@@ -349,7 +349,7 @@ func (w *workerGroup) settleByResult(d *Delivery, err error) {
 	}
 	reason := ""
 	if err != nil && v.verb != protocol.SettleRelease {
-		reason = reasonOf(err)
+		reason = ReasonOf(err)
 	}
 	w.report(d, v.verb, err)
 	submitErr := d.submit(v.verb, v.millis, reason, nil, nil)
