@@ -26,8 +26,8 @@ func queueOfLetter(letter *Record) string {
 	return string(name)
 }
 
-// addressee is the queue or group that a copy is meant for. The broker either gives it the copy or refuses that, so the checks in
-// this file only serve dry runs and advice. The zero value names no queue.
+// addressee is the queue or group that a copy is meant for. The broker either gives a queue its copy or refuses
+// that, so the checks in this file only serve dry runs and advice. The zero value names no queue.
 type addressee struct {
 	mark protocol.RedriveMark
 	name string

@@ -160,6 +160,30 @@ func TestAFailingRecordIsNamedAgainAfterARestart(t *testing.T) {
 	})
 }
 
+func TestAGroupsFailuresOutlastTheLossOfEachNode(t *testing.T) {
+	onFlowSite(t, 3, client.Prefetch(1), func(s flowSite) {
+		w := s.workGroup("totals", "t", errBadRecord)
+		defer w.stop()
+		for i, lost := range s.Nodes {
+			w.verdict.Store(&errBadRecord)
+			s.publishValues("t", "bad", "good")
+			require.Empty(s, w.take())
+			lost.Kill()
+			testenv.Sleep(20*time.Second + 2*activity.Interval)
+			for _, n := range s.Others(lost) {
+				through := flowSite{chunkSite: &chunkSite{site: &site{T: s.T, cl: n.Client()}}}
+				require.EqualValues(s, 2*i, through.groupActivity("totals").Failing[0].Offset)
+				require.Contains(s, through.healthNotices(), `group "totals" has failed`)
+			}
+			lost.Start()
+			s.Settle()
+			w.verdict.Store(new(client.Dead(errBadRecord)))
+			require.Equal(s, []string{"good"}, w.take())
+			require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), i+1)
+		}
+	})
+}
+
 func TestAGroupsDeadLetterReturnsToThatGroupOnly(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {

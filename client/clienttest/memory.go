@@ -314,7 +314,7 @@ func (c *memoryConn) answer(h *protocol.Header, key string, args []byte) (m Mess
 		return c.join(h, key, args)
 	case protocol.OpGroupHeartbeat, protocol.OpGroupReleased, protocol.OpGroupLeave:
 		err = c.member(h.Opcode(), key, args)
-	case protocol.OpGroupFailing: // it has nobody to tell
+	case protocol.OpGroupFailing, protocol.OpGroupDeadLetter: // as for queues, it keeps no dead letters
 	case protocol.OpCommit:
 		m, err = c.m.commit(key, args)
 	case protocol.OpCommitted:

@@ -46,8 +46,8 @@ const (
 )
 
 var deadLetterHeaders = []string{HeaderOriginTopic, HeaderOriginPartition, HeaderOriginOffset, HeaderSubscription, HeaderGeneration, HeaderAttempts,
-	HeaderFirstDelivery, HeaderLastDelivery, HeaderLastHolder, HeaderDeadReason, HeaderDeadError, HeaderIncomplete, HeaderDeadAt,
-	HeaderOriginGroup}
+	HeaderFirstDelivery, HeaderLastDelivery, HeaderLastHolder, HeaderDeadReason, HeaderDeadError, HeaderIncomplete,
+	HeaderDeadAt, HeaderOriginGroup}
 
 // IsDeadLetterHeader reports whether the broker writes a header of that name.
 func IsDeadLetterHeader(name []byte) bool { return slices.Contains(deadLetterHeaders, string(name)) }

@@ -292,7 +292,8 @@ func drop(a admin, in *dropInput) (movedLetters, error) {
 // that a forgotten filter does not move everything. If some letters were moved before an error, the response reports
 // both; otherwise the error is returned.
 func (a admin) moveLetters(in *redriveInput, redrive bool) (out movedLetters, err error) {
-	filtered := in.Reason+in.Contains+in.Pattern+in.Match+in.Queue+in.Group != "" || in.Since != nil || in.Until != nil || len(in.Letters) > 0
+	byText := in.Reason+in.Contains+in.Pattern+in.Match+in.Queue+in.Group != ""
+	filtered := byText || in.Since != nil || in.Until != nil || len(in.Letters) > 0
 	if !filtered && !in.All && !in.Preview {
 		return out, badRequest(`give a filter, or "all":true for every dead letter`)
 	}

@@ -21,7 +21,8 @@ func TestAGroupWithFewRightsReportsAndGivesUpARecord(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		root := s.as("root", password)
 		root.ok("POST /v1/topics/t/messages", "x")
-		for user, right := range map[string]protocol.Right{"member": protocol.RightRead, "watcher": protocol.RightDescribe} {
+		rights := map[string]protocol.Right{"member": protocol.RightRead, "watcher": protocol.RightDescribe}
+		for user, right := range rights {
 			_, err := s.admin.PutUser(t.Context(), user, access.UserChange{New: true, Password: new(password)})
 			require.NoError(t, err)
 			for on, name := range map[access.Resource]string{access.ResourceTopic: "t", access.ResourceGroup: "g"} {
@@ -60,6 +61,7 @@ func TestAGroupWithFewRightsReportsAndGivesUpARecord(t *testing.T) {
 		root.ok("POST /v1/topics/t/dead-letters/redrive", `{"group":"g"}`).has("moved", "1")
 
 		root.ok("POST /v1/topics/other.dlq/messages", "x")
-		require.Contains(t, root.ok("GET /v1/topics/other.dlq/dead-letters").body, `"topics_without_queue":["other.dlq"]`)
+		unlisted := root.ok("GET /v1/topics/other.dlq/dead-letters")
+		require.Contains(t, unlisted.body, `"topics_without_queue":["other.dlq"]`)
 	})
 }

@@ -120,8 +120,8 @@ func (d *Letter) Facts() LetterFacts {
 	if d.Origin.Topic != "" {
 		origin = d.Origin.String()
 	}
-	return LetterFacts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery, d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks,
-		d.Group}
+	return LetterFacts{d.Address.String(), origin, d.Subscription, d.Attempts, d.FirstDelivery, d.LastDelivery,
+		d.Holder, d.Reason, d.Error, d.Died, d.Redriven, d.Lacks, d.Group}
 }
 
 // LetterFilter selects dead letters. The zero value selects all.

@@ -138,7 +138,8 @@ func lettersOf(ctx context.Context, cl *client.Client, view *manage.Availability
 		return nil
 	}
 	var readers jobwire.Readers
-	err := cl.Ask(ctx, protocol.OpOtherReaders, origin.Topic, &jobwire.OtherReaders{Partition: origin.Partition}, &readers)
+	ask := jobwire.OtherReaders{Partition: origin.Partition}
+	err := cl.Ask(ctx, protocol.OpOtherReaders, origin.Topic, &ask, &readers)
 	if err != nil || readers.Group != "" { // a group's letter leaves nothing in the trace
 		return nil
 	}

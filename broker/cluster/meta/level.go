@@ -30,8 +30,8 @@ const LevelHiddenFromReaders Level = 9
 // change, and does not ask other partitions for IDs.
 const LevelGrowthWithIDs Level = 9
 
-// LevelGroupLetters allows the dead letters of consumer groups, and frames that are redriven to one group. Release 0.9.0
-// would give such a frame to every queue.
+// LevelGroupLetters allows the dead letters of consumer groups, and frames that are redriven to one group.
+// Release 0.9.0 would give such a frame to every queue.
 const LevelGroupLetters Level = 9
 
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
