@@ -122,6 +122,8 @@ func (c *teller) answer(r clienttest.Request) (text string, reply clienttest.Mes
 		var m protocol.GroupReleased
 		require.NoError(c.t, m.Decode(r.Payload))
 		return "released " + textOf(m.Items), nil
+	case protocol.OpGroupFailing:
+		return "", nil
 	case protocol.OpGroupLeave:
 		return "leave", nil
 	case protocol.OpUnsubscribe:
