@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -172,17 +173,27 @@ func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAtt
 // It ranges from one a day to a million a second; n = 0 means no limit.
 // The rate is rounded down to a whole number for each day; Client.Queue logs a warning if that takes away more than 1%.
 func Rate(n int, period time.Duration) QueueOption {
+	return rateSetting(protocol.SettingRate, n, period)
+}
+
+// KeyRate is [Rate] for each key, such as a tenant. It is at least one a minute.
+func KeyRate(n int, period time.Duration) QueueOption {
+	return rateSetting(protocol.SettingKeyRate, n, period)
+}
+
+func rateSetting(id protocol.SettingID, n int, period time.Duration) QueueOption {
 	if n == 0 {
-		return setting(protocol.SettingRate, 0)
+		return setting(id, 0)
 	}
 	return func(c *queue.Config) error {
 		text := fmt.Sprint(n, "/", period)
-		c.Warning = parse.RateWarning(text)
+		c.Warning = cmp.Or(parse.RateWarning(text), c.Warning)
 		perDay, err := parse.Rate(text)
 		if err != nil {
-			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("rate = %d/%v: %v", n, period, err)}
+			detail := fmt.Sprintf("%s = %d/%v: %v", id.Spec().Name, n, period, err)
+			return &protocol.Error{Code: protocol.BadRequest, Detail: detail}
 		}
-		return setting(protocol.SettingRate, perDay)(c)
+		return setting(id, perDay)(c)
 	}
 }
 

@@ -102,7 +102,7 @@ func (s *SettingSpec) Check(v uint64) error {
 	unit := ""
 	if s.Unit == "ms" || s.Unit == "bytes" {
 		unit = " (in " + s.Unit + ")"
-	} else if s.ID == SettingRate {
+	} else if s.ID == SettingRate || s.ID == SettingKeyRate {
 		unit = " (per day)"
 	}
 	if v < s.Min {
@@ -196,6 +196,9 @@ const (
 	// These are on by default. Brokers list them to clients with FeatureInheritance, if they were named.
 	SettingInheritKey      SettingID = 275
 	SettingInheritPriority SettingID = 276
+
+	// SettingKeyRate counts the deliveries of one key for each day. Brokers list it only while it is not 0.
+	SettingKeyRate SettingID = 278
 )
 
 // QueueSettings defines the subscription settings.

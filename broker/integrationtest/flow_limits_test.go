@@ -67,6 +67,7 @@ func TestABacklogOfBatchesDrainsWithoutARefusal(t *testing.T) {
 		"ordered":           client.Ordered(),
 		"fair":              client.Fair(),
 		"key_in_flight":     client.KeyInFlight(2),
+		"key_rate":          client.KeyRate(1000, time.Second),
 		"rate":              client.Rate(1000, time.Second),
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -52,6 +52,8 @@ func (q *queueState) readAccount(r *activity.Reading, window *meter.Interval, de
 	explain(activity.WaitsForKey, r.BehindKeys)
 	if r.AtRate > 0 {
 		explain(activity.WaitsForRate, r.Ready)
+	} else {
+		explain(activity.WaitsForRate, r.AtKeyRate)
 	}
 	explain(activity.WaitsForWorker, r.Ready)
 	wanted := r.Leased + c[activity.WaitsForWorker]

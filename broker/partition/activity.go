@@ -150,7 +150,9 @@ func (q *queueState) readWaits(r *activity.Reading, log *storage.Log, now int64)
 		r.Oldest = min(r.Oldest, ttl)
 	}
 	q.readObstacles(r, log, now)
-	r.KeyInFlight, r.Quiet = settings.Get(protocol.SettingKeyInFlight), q.machine.KeyWaits().Quiet
+	waits := q.machine.KeyWaits()
+	r.KeyInFlight, r.Quiet = settings.Get(protocol.SettingKeyInFlight), waits.Quiet
+	r.KeyRate, r.AtKeyRate, r.KeysAtRate = settings.Get(protocol.SettingKeyRate), waits.AtRate, waits.KeysAtRate
 	quiet := time.Duration(settings.Get(protocol.SettingQuiet)) * time.Millisecond
 	r.NotReady = max(r.NotReady, min(quiet, r.Oldest)) // a quiet period is no wait for a worker
 }

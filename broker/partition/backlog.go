@@ -21,6 +21,7 @@ func (st *state) MeasureQueues(end uint64, to *backlog.Readers) {
 		q.extend(st.part.partLog.Visible().Offset)
 		taken, ahead := q.countedBacklog(end)
 		measured := backlog.Queue{Name: q.spec.Name, Unsettled: taken + ahead, Paused: q.spec.Settings.Paused(), HasRate: q.spec.Settings.Get(protocol.SettingRate) != 0}
+		measured.AtKeyRate = q.machine.KeyWaits().AtRate
 		measured.Dying = q.machine.DyingCount()
 		if q.filter.Active() {
 			measured.Unread = ahead

@@ -32,7 +32,7 @@ func (q *queueState) hadForeignKeys(now int64) bool {
 // another partition, because other jobs of that key can run there at the same time, and the queue must report that its
 // limit for each key may be exceeded.
 func (q *queueState) noteForeignKey(offset uint64, record *protocol.Record) {
-	if record.Key == nil || q.flows.Batches.Empty() || !q.machine.LimitsKeys() {
+	if record.Key == nil || q.flows.Batches.Empty() || !q.machine.HoldsKeysBack() {
 		return
 	}
 	p := q.part

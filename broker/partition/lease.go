@@ -263,17 +263,20 @@ func (c *consumerState) lengthenLeases(leased []protocol.Grant) {
 // commitsLeases reports whether a lease must be committed before its messages are sent. A rate requires that in a cluster,
 // or a leader that is cut off would keep delivering beside its successor.
 func (q *queueState) commitsLeases() bool {
-	hasClusterRate := q.limiter.PerDay != 0 && q.part.partLog.Replicated()
+	hasClusterRate := q.hasAnyRate() && q.part.partLog.Replicated()
 	return hasClusterRate || q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1
 }
 
 // spendTokens charges the queue's rate. It follows the append, because a lease that has failed costs nothing.
 func (l *leasing) spendTokens(leased []protocol.Grant, wait uint64) {
 	q := l.consumer.queue
+	if q.hasAnyRate() {
+		q.limiter.TimeCommit(wait, q.state.now)
+	}
 	if q.limiter.PerDay == 0 {
 		return
 	}
-	q.limiter.Spend(leased, &l.permit, wait, q.state.now)
+	q.limiter.Spend(leased, &l.permit)
 	// Jobs are ready but this request could not take them, so the partition keeps its turn at the shared bucket.
 	l.permit.KeepTurn = len(leased) == 0 && l.met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 }

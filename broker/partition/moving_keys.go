@@ -18,7 +18,9 @@ const publishersStopped = 5 * time.Second
 
 // KeySetting returns the name of a setting by which a queue relates the jobs of a key, or "" if it has none.
 func KeySetting(s protocol.SubscriptionSettings) string {
-	for _, id := range []protocol.SettingID{protocol.SettingOrdered, protocol.SettingKeyInFlight, protocol.SettingLatest} {
+	for _, id := range []protocol.SettingID{
+		protocol.SettingOrdered, protocol.SettingKeyInFlight, protocol.SettingKeyRate, protocol.SettingLatest,
+	} {
 		if s.Get(id) != 0 {
 			return id.Spec().Name
 		}

@@ -41,7 +41,7 @@ type poolState struct {
 	consumer   *consumerState
 	reported   protocol.Lane        // the highest lane of the last status; protocol.Lanes = none
 	stalled    [protocol.Lanes]bool // lanes in which a request ran into the limit of waiting messages
-	stalledAt  protocol.QueueCounts // of the queue, when stalled was decided
+	stalledAt  queueProgress        // when stalled was decided
 	hasTurn    bool
 	superseded bool
 	ended      bool
@@ -157,9 +157,9 @@ func (h *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult,
 }
 
 // idleOnly reports whether jobs may go only to an idle worker, and not into the client's prefetch buffer. That is so in
-// a queue with a rate, because prefetched jobs could pile up in the client and then start in a burst.
+// a queue with either rate, because prefetched jobs could pile up in the client and then start in a burst.
 func (h *PoolConsumer) idleOnly() bool {
-	return h.consumer.queue.rated.Load() && !h.consumer.options.Detached
+	return h.consumer.queue.hasAnyRate() && !h.consumer.options.Detached
 }
 
 // usableCredit returns the credit of r, or 0 if the request must not lease: the consumer only observes, or it
@@ -302,17 +302,24 @@ func (pc *poolState) decideReport(r PoolRequest, outcome poolOutcome, status *pr
 	return report
 }
 
+// queueProgress changes whenever a key may have become free: by an event of a job, or by the end of a wait.
+type queueProgress struct {
+	counts    protocol.QueueCounts
+	nextTimer int64
+}
+
 // noteStalls records the priorities (lanes) that are stalled: they have ready jobs, but a request leased none because
 // too many jobs wait for their keys. describe reports those lanes as empty, or the client would ask again in a busy
 // loop. A lease or a wake-up ends the stall, and a lane that the request skipped keeps its state.
 func (pc *poolState) noteStalls(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter) {
-	counts := pc.consumer.queue.machine.Counts()
+	machine := pc.consumer.queue.machine
+	current := queueProgress{machine.Counts(), machine.Next()}
 	progress := leased || r.Credit == 0 && !r.Asked
 	// A request that could lease nothing has not tried the lanes. If it ended their stall, the client would ask again.
-	if !progress && pc.usableCredit(r) == 0 && counts == pc.stalledAt {
+	if !progress && pc.usableCredit(r) == 0 && current == pc.stalledAt {
 		return
 	}
-	pc.stalledAt = counts
+	pc.stalledAt = current
 	for l := range protocol.Lanes {
 		stalls := met&queue.MetWaitingLimit != 0
 		if filter.Skip[l] {

@@ -31,6 +31,7 @@ type queueHandle struct {
 	locked     concurrent.GuardedRef[state, queueState]
 
 	rated           atomic.Bool // it has a rate
+	keyRated        atomic.Bool // it has a rate for each key
 	filtered        atomic.Bool // it has a filter
 	filteredLatest  atomic.Bool // it also has the setting latest
 	holdsLetters    atomic.Bool // it is the queue dead-letters, or the SQS queue of a deadLetterPair
@@ -204,6 +205,7 @@ func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 	q.spec = spec
 	q.limiter.SetRate(spec.Settings.Get(protocol.SettingRate))
 	q.rated.Store(q.limiter.PerDay != 0)
+	q.keyRated.Store(spec.Settings.Get(protocol.SettingKeyRate) != 0)
 	q.filtered.Store(spec.Match != "")
 	q.filteredLatest.Store(spec.Match != "" && spec.Settings.Get(protocol.SettingLatest) != 0)
 }

@@ -192,10 +192,10 @@ func (q *queueState) suspendedRules() (rules []activity.Rule) {
 	if keys && settings.Get(protocol.SettingFair) != 0 {
 		rules = append(rules, activity.RuleFair)
 	}
-	if keys && q.machine.LimitsKeys() {
+	if keys && q.machine.HoldsKeysBack() {
 		rules = append(rules, activity.RuleIndependentKeys)
 	}
-	if q.machine.LimitsKeys() && q.hadForeignKeys(now) {
+	if q.machine.HoldsKeysBack() && q.hadForeignKeys(now) {
 		rules = append(rules, activity.RuleKeyLimit)
 	}
 	if keys && settings.Get(protocol.SettingLatest) != 0 {

@@ -13,6 +13,10 @@ import (
 // This file applies a queue's rate, its limit on jobs in a given time. One token allows one job. With several
 // partitions the tokens come from a bucket that partition 0 keeps, and each partition holds a small reserve of them.
 
+// hasAnyRate reports whether the queue has the setting rate or key_rate. The state machine applies the second, but both
+// need a job to start soon after it is leased.
+func (h *queueHandle) hasAnyRate() bool { return h.rated.Load() || h.keyRated.Load() }
+
 // sharesRate reports whether the queue's rate is enforced by one token bucket for all partitions, which partition 0
 // keeps. Otherwise each partition enforces its part of the rate alone: when there is only one, or when it cannot reach
 // the others.
@@ -184,10 +188,14 @@ func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) clusterapi.Demand {
 // allowance returns how many messages the queue's rate lets this partition lease now. If that is 0, the limiter may
 // have set a timer to wake the consumers, so the caller must pass q to state.unlock.
 func (q *queueState) allowance() int {
-	if q.limiter.PerDay == 0 {
-		return math.MaxInt
+	log, anyReady := &q.part.partLog, q.machine.Ready() > 0
+	switch {
+	case q.limiter.PerDay != 0:
+		return q.limiter.Allowance(log, q.sharesRate(), anyReady, q.state.now)
+	case q.keyRated.Load() && q.limiter.HoldsForCommit(log, anyReady, q.state.now):
+		return 0
 	}
-	return q.limiter.Allowance(&q.part.partLog, q.sharesRate(), q.machine.Ready() > 0, q.state.now)
+	return math.MaxInt
 }
 
 // reserveRoom returns how many more tokens of the queue's rate the partition may keep for later leases. A reserve only

@@ -111,6 +111,7 @@ func (st *state) finishReplay() {
 		q.flows.Batches.Resume(st.transactions.Outbox.Pending)
 		q.meter.Restart(q.counts(), st.now)
 		q.limiter.Empty(st.now)
+		q.machine.DelayKeys(st.now)
 		q.reportMemory()
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)

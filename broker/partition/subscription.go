@@ -87,7 +87,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		}
 		return q
 	case r.Action == protocol.SubscriptionAltered && q != nil:
-		formerFilter := q.spec.Match
+		formerFilter, formerKeyRate := q.spec.Match, q.spec.Settings.Get(protocol.SettingKeyRate)
 		q.setSpec(r.Spec)
 		q.filter.Set(r.Spec.Match, max(r.Start, q.machine.Start()))
 		if r.Spec.Match == "" || q.filtersBacklog(r) {
@@ -96,6 +96,9 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 			q.backlog = filters.Backlog{} // what an earlier change left to examine must not meet this filter
 		}
 		q.machine.SetConfig(config)
+		if q.spec.Settings.Get(protocol.SettingKeyRate) != formerKeyRate {
+			q.machine.DelayKeys(st.now)
+		}
 		q.noteSuspension()
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = st.newQueue(r)

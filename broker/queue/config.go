@@ -30,6 +30,7 @@ type Config struct {
 	Latest      bool          // a message replaces the older ready messages of its key
 	KeyInFlight int           // limit on the leased, retrying or dying messages of a key; 0 = none
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
+	KeyInterval time.Duration // the time between two deliveries of a key, apart from a short burst; 0 = no rate
 }
 
 // ConfigOf converts the definition of a subscription of the topic.
@@ -50,6 +51,7 @@ func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
 		KeyInFlight: int(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
 		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop,
+		KeyInterval: intervalOf(s.Get(protocol.SettingKeyRate)),
 	}
 }
 
@@ -70,6 +72,7 @@ func withoutAttemptLimit(s protocol.SubscriptionSettings) protocol.SubscriptionS
 type keyRules struct {
 	limit        int // of held messages; 0 = none
 	quiet        time.Duration
+	interval     time.Duration // between two deliveries of a key; 0 = no rate
 	fair, latest bool
 	backoffFrees bool // a retrying message does not hold its key
 }
@@ -77,6 +80,9 @@ type keyRules struct {
 // locksKeys reports whether the queue must know the keys of its leased, retrying and dying messages. A limit per key
 // counts those messages, and with Config.Latest they can replace older ones.
 func (r keyRules) locksKeys() bool { return r.limit != 0 || r.latest }
+
+// mayHoldBack reports whether a key can keep one of its preferred messages waiting.
+func (r keyRules) mayHoldBack() bool { return r.locksKeys() || r.interval != 0 }
 
 // holdingStates returns the states in which a message counts toward the limit of its key: leased, dying and, unless
 // Config.BackoffFreesKey applies, retrying.
@@ -90,7 +96,7 @@ func (r keyRules) holdingStates() pieceState {
 // keyRules derives the rules for keys from the settings. Ordered is a limit of one message per key, and a retry always
 // keeps its key then, because a later message would otherwise overtake it.
 func (c *Config) keyRules() keyRules {
-	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, fair: c.Fair, latest: c.Latest}
+	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, interval: c.KeyInterval, fair: c.Fair, latest: c.Latest}
 	if c.Ordered {
 		rules.limit = 1
 	} else if c.KeyInFlight != 0 {

@@ -80,8 +80,7 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 				break
 			}
 			k := tracker.keys[hash]
-			// With a scheduler, a wait list may also wait for its turn or a quiet period, which does not make its key
-			// busy.
+			// With a scheduler, a wait list may also wait for its turn or a time, which does not make its key busy.
 			if k == nil || len(k.waitLists) == 0 || tracker.scheduler != nil && k.waitLists[0].state != listBlocked {
 				continue
 			}
@@ -104,6 +103,9 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 type KeyWaits struct {
 	AtLimit uint64 // Config.Ordered or Config.KeyInFlight
 	Quiet   uint64 // Config.Quiet
+	AtRate  uint64 // Config.KeyInterval
+
+	KeysAtRate uint64 // how many keys the messages of AtRate have
 }
 
 // KeyWaits returns the counts in constant time.
@@ -112,7 +114,9 @@ func (q *Queue) KeyWaits() (w KeyWaits) {
 		for _, counts := range s.counts {
 			w.AtLimit += uint64(counts[listBlocked])
 			w.Quiet += uint64(counts[listDebouncing])
+			w.AtRate += uint64(counts[listAtRate])
 		}
+		w.KeysAtRate = uint64(s.keysAtRate)
 	} else if q.tracker != nil {
 		w.AtLimit = q.tracker.waiting
 	}

@@ -13,7 +13,7 @@ type Filter struct {
 	// a consumer that cannot say how many workers are idle would otherwise never get a batch.
 	Detached bool
 	// KeyBatches lets an ordered queue lease the next messages of a key together with its first, before it turns to
-	// another key. It has no effect with Config.Fair, Config.Latest or Config.KeyInFlight.
+	// another key. It has no effect with Config.Fair, Config.Latest, Config.KeyInFlight or Config.KeyInterval.
 	KeyBatches bool
 	// Isolation is read and updated by the call; nil = any messages may share a call or a worker.
 	Isolation *Isolation

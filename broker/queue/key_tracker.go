@@ -32,6 +32,7 @@ type keyTracker struct {
 	scheduler *keyScheduler           // nil if the only rule is a limit of 1; otherwise offered stays empty
 	keyRanges map[uint64]keyRange     // by first offset: the keys of preferred messages that were read; may be nil
 	search    *preferredSearch        // the queue's; may be nil
+	rates     *keyRates               // nil without Config.KeyInterval
 	ahead     *keysAhead              // nil until a batch reads a key
 
 	lenders      map[uint64]bool // the messages in locks that lend their keys; may be nil
@@ -56,6 +57,7 @@ type keyState struct {
 	locks     int
 	lent      int         // how many of the locks are those of keyTracker.lenders
 	waitLists []*waitList // none is empty
+	atRate    bool        // it counts in keyScheduler.keysAtRate
 
 	// With Config.Latest. Times are ns since 1970.
 	newest      []arrival // the waiting and held messages that no other replaces, by offset
@@ -85,9 +87,14 @@ func (q *Queue) UsesKeys() bool { return q.tracker != nil }
 // LimitsKeys reports whether the messages of a key can wait for each other.
 func (q *Queue) LimitsKeys() bool { return q.c.keyRules().limit != 0 }
 
+// HoldsKeysBack reports whether a key's messages can wait for a limit of that key: on running messages, or on its rate.
+func (q *Queue) HoldsKeysBack() bool { return q.LimitsKeys() || q.c.KeyInterval != 0 }
+
 // resetKeys discards what the queue knows about keys, because its rules for them have changed. Every message that
-// waited for a key becomes leasable, and later lease calls read the keys again under the new rules.
+// waited for a key becomes leasable, and later lease calls read the keys again under the new rules. The recent
+// deliveries of each key are kept, unless the rate has changed.
 func (q *Queue) resetKeys(rules keyRules) {
+	rates := q.rates()
 	q.setSearch(nil)
 	if q.tracker != nil {
 		q.offerAll()
@@ -95,6 +102,7 @@ func (q *Queue) resetKeys(rules keyRules) {
 	}
 	if rules != (keyRules{}) {
 		q.tracker = newKeyTracker(rules)
+		q.setRates(rates)
 		q.forgetHeldKeys()
 	}
 }
@@ -199,9 +207,15 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	}
 	// The key is free.
 	if k := tracker.keys[hash]; k == nil || k.locks == 0 {
+		// Only a scheduler can set a message aside until a time, and a queue with a rate lacks one only in offset order.
+		if !tracker.rateAllows(g, hash) {
+			q.blockLane(g, p.lane)
+			return false
+		}
 		if !q.admit(g, p) {
 			return false
 		}
+		q.chargeKey(g, p, hash)
 		// If the message had waited and was offered its free key, it now holds the key instead.
 		delete(tracker.offered, p.base)
 		tracker.lock(p.base, hash)
@@ -209,9 +223,7 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	}
 	// A retry is set aside even without memory, because it must keep its position in the order of its key.
 	if tracker.full() && p.base >= tracker.read[p.lane] {
-		g.met |= MetWaitingLimit
-		g.blocked[p.lane] = true
-		q.stopReading(p.lane)
+		q.blockLane(g, p.lane)
 		return false
 	}
 	q.addToWaitList(p, hash)

@@ -322,36 +322,3 @@ func (s *keyScheduler) quietUntil(k *keyState) int64 {
 	}
 	return min(addSaturating(k.last, int64(s.quiet)), addSaturating(k.since, maxQuietPeriods*int64(s.quiet)))
 }
-
-// next returns when the earliest quiet period ends, or math.MaxInt64 if no key is in one. With Config.Quiet, a key's
-// messages wait until it has had no new message for that long. s may be nil.
-func (s *keyScheduler) next() int64 {
-	if s == nil || len(s.debouncing) == 0 {
-		return math.MaxInt64
-	}
-	return shiftTime(s.debouncing[0].rank, s.shift)
-}
-
-// endQuietPeriods makes the keys leasable that have had no new message for Config.Quiet. It handles up to most wait
-// lists, to bound the work of one call, and reports whether more are due.
-func (q *Queue) endQuietPeriods(now int64, most int) (more bool) {
-	s := q.scheduler()
-	if s == nil {
-		return false
-	}
-	s.now = shiftTime(now, -s.shift)
-	for ; len(s.debouncing) > 0 && s.debouncing[0].rank <= s.now; most-- {
-		if most <= 0 {
-			return true
-		}
-		s.reschedule(q.tracker.keys[s.debouncing[0].hash])
-	}
-	return false
-}
-
-// shiftQuietPeriods moves all quiet periods by the given ns after a clock step.
-func (q *Queue) shiftQuietPeriods(by int64) {
-	if s := q.scheduler(); s != nil {
-		s.shift = shiftTime(s.shift, by)
-	}
-}

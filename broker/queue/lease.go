@@ -59,7 +59,7 @@ type LeaseRequest struct {
 	From      uint64
 
 	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. They
-	// overtake other lanes and the waiting messages of their keys, but the limit of each key holds. It may be nil.
+	// overtake other lanes and the waiting messages of their keys, but the limits of each key hold. It may be nil.
 	Preferred func() (base, end uint64)
 	// PreferredAt, which Preferred requires, reports whether the message at offset is among those. The same applies to
 	// the following messages up to end. Behind many preferred messages that must wait, the others are leased by offset.
@@ -87,6 +87,7 @@ type leaseCall struct {
 	met      Outcome
 
 	reclaimed uint64 // the id of the lease that Reclaim grants; 0 = a new one
+	restores  bool   // the message is running already, so the rate of its key does not apply
 
 	passedKeys map[uint64]bool // by hash: keys that the rest of the call may not borrow; see passLenders
 }
@@ -356,7 +357,7 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	}
 	p := found[0]
 	r.CheckRedrives = false // it was checked before it began to run
-	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
+	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec, restores: true}
 	defer q.dropIfIdle(g.consumer)
 	if q.rejoinBatch(&g, &p) {
 		return true

@@ -16,6 +16,7 @@ const (
 	historyBytes   = 200
 	rangeBytes     = 16
 	claimBytes     = 48
+	ratedKeyBytes  = 72 // in keyRates
 )
 
 // defaultKeyMemory applies until SetKeyMemory is called.
@@ -58,13 +59,13 @@ func (o *keyTracker) bytes() int64 {
 	if o.ahead != nil {
 		waiting += keysAheadBytes
 	}
-	return int64(len(o.keys))*perKey + waiting + entries*entryBytes + o.search.bytes()
+	return int64(len(o.keys))*perKey + waiting + entries*entryBytes + o.search.bytes() + o.rates.bytes()
 }
 
 // SetKeyMemory sets the value of Memory.Keys at which the queue stops reading the keys of its backlog; initially, and
 // after its rules for keys change, 128 MiB. It continues as messages leave. The keys of held messages, of their retries
 // and of one message in each lane may exceed the limit, so the queue always drains and Config.Ordered and
-// Config.KeyInFlight always hold.
+// Config.KeyInFlight always hold. So does Config.KeyInterval: a key that cannot be remembered waits.
 func (q *Queue) SetKeyMemory(bytes int64) {
 	if q.tracker != nil {
 		q.tracker.memory = bytes

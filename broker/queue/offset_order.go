@@ -17,7 +17,7 @@ func (q *Queue) needsOffsetOrder() bool {
 
 // effectiveKeyRules returns the rules for keys that apply now. They are the configured ones, except while the queue
 // must lease in offset order (see needsOffsetOrder). Config.Fair and Config.Latest work lane by lane, so only the order
-// of each key is kept during that time.
+// of each key is kept during that time, and its rate, which does not depend on these rules.
 func (q *Queue) effectiveKeyRules() keyRules {
 	if q.needsOffsetOrder() {
 		return orderOnly

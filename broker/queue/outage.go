@@ -86,6 +86,7 @@ func (q *Queue) Reclaim(r LeaseRequest, it *protocol.SettleItem, now int64, rec 
 	// A redriven message was checked before it began to run, and is not checked again.
 	r.CheckRedrives = false
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec, reclaimed: it.Lease}
+	g.restores = true
 	defer q.dropIfIdle(g.consumer)
 	switch {
 	case p.state == stateDelay:

@@ -54,13 +54,13 @@ func (q *Queue) grantPreferred(g *leaseCall) (finished bool) {
 		q.passLenders(g, next, p.base)
 		// If the queue limits jobs by key, shorten p to the messages of one key. Lease them unless that key is busy.
 		hash := uint64(noKey)
-		if usesKeys && q.tracker.locksKeys() {
+		if usesKeys && q.tracker.mayHoldBack() {
 			var known bool
 			if hash, known = q.cutAtOtherKey(g, &p); !known {
 				return false
 			}
 		}
-		if hash != noKey && q.tracker.isBusy(hash) && !q.tracker.mayBorrow(g, hash) {
+		if hash != noKey && !q.tracker.admitsPreferred(g, hash) {
 			busy++
 		} else {
 			q.grantOutOfTurn(g, &p, hash)
@@ -104,6 +104,12 @@ func (o *keyTracker) forgetKey(p *piece) {
 	}
 }
 
+// admitsPreferred reports whether the call may lease a preferred message of the key. A key can be borrowed, but its
+// rate cannot.
+func (o *keyTracker) admitsPreferred(g *leaseCall, hash uint64) bool {
+	return o.rateAllows(g, hash) && (!o.isBusy(hash) || o.mayBorrow(g, hash))
+}
+
 // isBusy reports whether no further message of a key may be leased. A queue without a scheduler allows one message per
 // key, so any lock makes the key busy.
 func (o *keyTracker) isBusy(hash uint64) bool {
@@ -118,7 +124,7 @@ func (o *keyTracker) isBusy(hash uint64) bool {
 }
 
 // grantOutOfTurn leases or expires the first messages of the preferred piece p, ahead of the other messages of its lane
-// and key. It shortens p to the messages that it has handled. The caller has checked that the key is not busy.
+// and key. It shortens p to the messages that it has handled. The caller has checked the limits of the key.
 func (q *Queue) grantOutOfTurn(g *leaseCall, p *piece, hash uint64) {
 	p.end = min(p.end, p.base+uint64(g.left))
 	// Keys are locked, and wait lists are left, one message at a time.
@@ -137,10 +143,13 @@ func (q *Queue) grantOutOfTurn(g *leaseCall, p *piece, hash uint64) {
 		return
 	}
 	if hash != noKey {
+		q.chargeKey(g, p, hash)
 		delete(tracker.offered, p.base)
 		tracker.lock(p.base, hash)
 		q.stopWaiting(p.base, p.end)
-		tracker.prune(hash, tracker.keys[hash])
+		if k := tracker.keys[hash]; k != nil { // a rate alone locks no key
+			tracker.prune(hash, k)
+		}
 	}
 	q.grantPiece(g, p)
 }

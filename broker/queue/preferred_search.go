@@ -124,9 +124,12 @@ func (q *Queue) grantBySearch(g *leaseCall) (finished bool) {
 			continue
 		}
 		switch k := s.free[0]; {
-		// The key has no message left, or has become busy, so it leaves the list of free keys.
-		case len(k.messages) == 0 || k.hash != noKey && q.tracker.isBusy(k.hash):
+		// The key has no message left, or must wait, so it leaves the list of free keys.
+		case len(k.messages) == 0 || k.hash != noKey && q.tracker.mustWait(k.hash, g.now):
 			s.unlistFirst()
+		// The key stays listed, because nothing would list it again when another key frees its memory.
+		case k.hash != noKey && q.tracker.lacksRoomForRate(k.hash):
+			return true
 		// An unread message comes earlier, and may be a retry of the same key, so it is read first.
 		case len(s.unread) > 0 && s.unread[0].base <= k.messages[0].base:
 			q.readPreferred(g, s)
@@ -135,6 +138,11 @@ func (q *Queue) grantBySearch(g *leaseCall) (finished bool) {
 		}
 	}
 	return true
+}
+
+// mustWait reports whether the key is busy or at its rate. noteKeyChanged is called after either has ended.
+func (o *keyTracker) mustWait(hash uint64, now int64) bool {
+	return o.isBusy(hash) || o.rates.allowedAt(hash) > now
 }
 
 // unlistFirst removes the first key from s.free, and forgets it if it has no messages.
@@ -210,7 +218,7 @@ func (q *Queue) preferredAtFront(g *leaseCall, h *rangeHeap) (p piece, found boo
 // limitingKey shortens p to its first messages that share a key, and returns the hash of that key. If the queue's rules
 // never make a key busy, it reads nothing and returns noKey. known is false if the key could not be read.
 func (q *Queue) limitingKey(g *leaseCall, p *piece) (hash uint64, known bool) {
-	if q.tracker == nil || g.Key == nil || !q.tracker.locksKeys() {
+	if q.tracker == nil || g.Key == nil || !q.tracker.mayHoldBack() {
 		return noKey, true
 	}
 	return g.readKeyRange(p)

@@ -141,7 +141,9 @@ func (q *Queue) Counts() protocol.QueueCounts {
 }
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
-func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next(), q.scheduler().next()) }
+func (q *Queue) Next() int64 {
+	return min(q.deadlines.next(), q.delays.next(), q.scheduler().next(), q.rates().next())
+}
 
 // Extend makes the messages up to end available, after the partition has grown. They start as ready, except those that
 // Skip has named. The end never decreases.

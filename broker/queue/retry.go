@@ -14,8 +14,8 @@ import (
 // replay repeats it.
 // own has the limits on attempts of single messages, and may be nil.
 //
-// Bounds: a call ends up to most each of delays, quiet periods and leases, and stops at RecordItems; more reports that others are
-// due.
+// Bounds: a call ends up to most each of delays, waits of keys and leases, and stops at RecordItems; more reports that
+// others are due.
 func (q *Queue) Tick(now int64, most int, own AttemptLimits, rec *protocol.SettleRecord) (more bool) {
 	return q.TickWithLimitReader(now, most, own.read, rec)
 }
@@ -24,20 +24,21 @@ func (q *Queue) Tick(now int64, most int, own AttemptLimits, rec *protocol.Settl
 func (q *Queue) TickWithLimitReader(now int64, most int, limits LimitReader, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)
-	moreQuiet := q.endQuietPeriods(now, most)
+	moreWaits := q.endKeyWaits(now, most)
+	moreRates := q.reviewRates(now, most)
 	for ; q.deadlines.anyDue(now); most-- {
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
 		q.expireLease((*q.deadlines)[0], limits, now, rec)
 	}
-	return moreQuiet || q.delays.anyDue(now)
+	return moreWaits || moreRates || q.delays.anyDue(now)
 }
 
 // Shift moves the deadlines of leases and retry delays by the given ns after a clock step, so that their durations
 // are preserved.
 func (q *Queue) Shift(by int64) {
-	q.shiftQuietPeriods(by)
+	q.shiftKeyWaits(by)
 	for _, t := range []*timers{q.deadlines, q.delays} {
 		if t == nil {
 			continue

@@ -24,7 +24,8 @@ func (q *Queue) rewound() rewindState {
 // owner first waits until none is leased, and sets the lanes again. A dying message becomes ready, unless the owner calls
 // ResumeDying.
 //
-// The counts of outcomes and the lease IDs continue. A message that was settled counts as accepted once more.
+// The counts of outcomes, the lease IDs and the rates of keys continue. A message that was settled counts as accepted
+// once more.
 //
 // Bounds: the time and the memory grow with the ranges of unsettled messages below from.
 func (p *Priorities) Rewind(old *Queue, from, end uint64, c Config) *Queue {
@@ -33,6 +34,7 @@ func (p *Priorities) Rewind(old *Queue, from, end uint64, c Config) *Queue {
 	q := p.New(old.generation, floor, c)
 	q.start = min(old.start, floor)
 	q.sequence = old.sequence
+	q.setRates(old.rates())
 	q.acked, q.dead, q.expired = old.acked, old.dead, old.expired
 	q.needRare().withdrawn = old.withdrawn()
 	q.rare.rewound.repeated = q.acked + q.dead + q.expired - (floor - q.start)

@@ -7,20 +7,23 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// keyScheduler decides which key is served next in a queue with Fair, Latest or KeyInFlight. Such a queue first
-// moves ready messages to the wait lists, and leases only from those. Like them, the scheduler is volatile.
+// keyScheduler decides which key is served next in a queue with Fair, Latest, KeyInFlight or KeyInterval. Such a
+// queue first moves ready messages to the wait lists, and leases only from those. Like them, the scheduler is volatile.
 type keyScheduler struct {
 	keyRules
 	ready      [protocol.Lanes]listHeap // by turn if fair, otherwise by first offset
-	debouncing listHeap                 // by the end of the quiet period
+	timed      listHeap                 // by the end of the quiet period, or of the wait for the key's rate
 	counts     [protocol.Lanes][listStates]int
 	clock      int64    // the last turn that was assigned
 	outdated   []uint64 // keys that may have messages to supersede; at most one for each step of a call
 	limitedKey uint64   // the hash of the last key that has reached maxTypes
 
+	rates      *keyRates // the tracker's; may be nil
+	keysAtRate int       // keys with a list in the state listAtRate
+
 	unchecked map[uint64]uint64 // hashes by offset: the redriven messages that wait for CheckedRedrive
 
-	// Quiet periods are measured in ns since 1970 minus shift, so that a clock step changes no key.
+	// The waits in timed are measured in ns since 1970 minus shift, so that a clock step changes no key.
 	shift int64
 	now   int64 // of the last Lease or Tick
 
@@ -37,7 +40,8 @@ type listState uint8
 const (
 	listIdle       listState = iota // it is new or empty
 	listReady                       // in keyScheduler.ready; it counts only the messages that its key has room for
-	listDebouncing                  // in keyScheduler.debouncing
+	listDebouncing                  // in keyScheduler.timed
+	listAtRate                      // in keyScheduler.timed
 	listBlocked                     // in no heap
 	listStates
 )
@@ -82,14 +86,14 @@ func (s *keyScheduler) sendToBack(l *waitList) {
 }
 
 // reschedule is called after a change to a key. It files each of the key's wait lists under what it now waits for: room
-// under the key's limit, the end of the quiet period, or only its turn.
+// under the key's limit, the end of the quiet period, the key's rate, or only its turn.
 func (s *keyScheduler) reschedule(k *keyState) {
-	room, due := s.room(k), s.quietUntil(k)
+	room, due, atRate := min(s.room(k), s.rates.burst()), s.quietUntil(k), false
 	for _, l := range k.waitLists {
 		if l.state == listIdle {
 			s.giveFirstTurn(l)
 		}
-		n := l.count
+		n, allowedAt := l.count, shiftTime(s.rates.allowedAt(l.hash), -s.shift)
 		// Messages without a key have no limit and no quiet period.
 		if l.hash == noKey {
 			room = n
@@ -99,6 +103,9 @@ func (s *keyScheduler) reschedule(k *keyState) {
 			s.move(l, listIdle, 0, 0)
 		case room <= 0:
 			s.move(l, listBlocked, 0, n)
+		case allowedAt > max(due, s.now):
+			s.move(l, listAtRate, allowedAt, n)
+			atRate = true
 		case due > s.now && l.hash != noKey:
 			s.move(l, listDebouncing, due, n)
 		case s.fair:
@@ -108,6 +115,18 @@ func (s *keyScheduler) reschedule(k *keyState) {
 			s.move(l, listReady, int64(l.first()), min(n, room))
 		}
 	}
+	s.countAtRate(k, atRate)
+}
+
+// countAtRate keeps keysAtRate current.
+func (s *keyScheduler) countAtRate(k *keyState, atRate bool) {
+	switch {
+	case atRate && !k.atRate:
+		s.keysAtRate++
+	case !atRate && k.atRate:
+		s.keysAtRate--
+	}
+	k.atRate = atRate
 }
 
 // move gives l a new state and rank, and updates the heaps. count is the number of its messages that count for that
@@ -133,15 +152,53 @@ func (s *keyScheduler) move(l *waitList, to listState, rank int64, count int) {
 }
 
 // heapOf returns the heap in which the wait list l is kept in its present state: that of the lists whose turn may come,
-// or that of the lists in a quiet period. A blocked or empty list is in none.
+// or that of the lists that wait for a time. A blocked or empty list is in none.
 func (s *keyScheduler) heapOf(l *waitList) *listHeap {
 	switch l.state {
 	case listReady:
 		return &s.ready[l.lane]
-	case listDebouncing:
-		return &s.debouncing
+	case listDebouncing, listAtRate:
+		return &s.timed
 	}
 	return nil
+}
+
+// next returns when the earliest quiet period or wait for a key's rate ends, or math.MaxInt64 if there is none. s may
+// be nil.
+func (s *keyScheduler) next() int64 {
+	if s == nil || len(s.timed) == 0 {
+		return math.MaxInt64
+	}
+	return shiftTime(s.timed[0].rank, s.shift)
+}
+
+// endKeyWaits makes the keys leasable whose quiet period is over, and whose rate allows a delivery. It handles up to
+// most wait lists, to bound the work of one call, and reports whether more are due.
+func (q *Queue) endKeyWaits(now int64, most int) (more bool) {
+	s := q.scheduler()
+	if s == nil {
+		return false
+	}
+	s.now = shiftTime(now, -s.shift)
+	for ; len(s.timed) > 0 && s.timed[0].rank <= s.now; most-- {
+		if most <= 0 {
+			return true
+		}
+		hash := s.timed[0].hash
+		q.tracker.search.noteKeyChanged(hash)
+		s.reschedule(q.tracker.keys[hash])
+	}
+	return false
+}
+
+// shiftKeyWaits moves all quiet periods and rates of keys by the given ns after a clock step.
+func (q *Queue) shiftKeyWaits(by int64) {
+	if s := q.scheduler(); s != nil {
+		s.shift = shiftTime(s.shift, by)
+	}
+	if r := q.rates(); r != nil {
+		r.shift = shiftTime(r.shift, by)
+	}
 }
 
 // listHeap has the lowest rank first.

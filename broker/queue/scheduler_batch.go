@@ -24,7 +24,7 @@ func (q *Queue) grantBatch(g *leaseCall, lane protocol.Lane, most int) bool {
 	const movable = protocol.NoStop
 	most = min(most, protocol.MaxGrants-len(g.rec.Grants), MaxHolds-int(q.holds))
 	s.batch, s.movable = s.batch[:0], s.movable[:0]
-	for len(s.batch) < most && q.mayServe(lane) {
+	for len(s.batch) < most && q.mayServeNow(g, lane) {
 		l := s.ready[lane][0]
 		p := q.firstOf(l)
 		// A retry needs the checks of admit, so it is left to grantFirst.
@@ -36,6 +36,7 @@ func (q *Queue) grantBatch(g *leaseCall, lane protocol.Lane, most int) bool {
 		} else {
 			s.batch = append(s.batch, p.base)
 		}
+		q.chargeKey(g, &p, l.hash)
 		q.takeTurn(l, p.base)
 	}
 	// Lease the batch, and fill the movable positions in the order of the offsets.

@@ -21,7 +21,7 @@ func (q *Queue) available(lane protocol.Lane) uint64 {
 	}
 	n := uint64(s.counts[lane][listReady])
 	if len(s.outdated) > 0 { // another call must finish superseding
-		n += uint64(s.counts[lane][listDebouncing] + s.counts[lane][listBlocked])
+		n += uint64(s.counts[lane][listDebouncing] + s.counts[lane][listAtRate] + s.counts[lane][listBlocked])
 	}
 	if !q.listsFull(lane) {
 		n += l.available()
@@ -87,7 +87,7 @@ func (q *Queue) grantScheduled(g *leaseCall) {
 			}
 		}
 		switch {
-		case q.mayServe(lane):
+		case q.mayServeNow(g, lane):
 			if !q.grantBatch(g, lane, most) {
 				q.grantFirst(g, lane)
 			}
@@ -112,7 +112,7 @@ func (q *Queue) unread() uint64 { return q.ready - q.tracker.waiting }
 // readKeys moves the ready messages of all lanes to their wait lists, and discards the ones that newer messages
 // replace. It returns false if another call must continue.
 func (q *Queue) readKeys(g *leaseCall) bool {
-	if q.endQuietPeriods(g.now, MaxAside) || !q.supersede(g) {
+	if q.endKeyWaits(g.now, MaxAside) || !q.supersede(g) {
 		return false
 	}
 	done := true
@@ -237,9 +237,22 @@ func (g *leaseCall) listHash(offset uint64) uint64 {
 	return g.lastKey.hash
 }
 
+// mayServeNow is mayServe for a call that is about to lease. A ready list has not reserved the memory in which its
+// key's rate is remembered, so the lane is blocked if that is lacking.
+func (q *Queue) mayServeNow(g *leaseCall, lane protocol.Lane) bool {
+	if !q.mayServe(lane) {
+		return false
+	}
+	if !q.tracker.rateAllows(g, q.scheduler().ready[lane][0].hash) {
+		q.blockLane(g, lane)
+		return false
+	}
+	return true
+}
+
 // grantFirst leases or expires the message whose turn it is.
 func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
-	if !q.mayServe(lane) { // grantBatch has expired the last one
+	if !q.mayServeNow(g, lane) { // grantBatch has expired the last one
 		return
 	}
 	q.grantFirstOf(g, q.scheduler().ready[lane][0])
@@ -265,6 +278,7 @@ func (q *Queue) pieceOf(l *waitList, offset uint64) piece {
 // grantWaiting leases the message p from the wait list l, and charges that to its key: the message leaves the list and
 // locks the key, and the key's next turn comes after those of the other keys.
 func (q *Queue) grantWaiting(g *leaseCall, p *piece, l *waitList) {
+	q.chargeKey(g, p, l.hash)
 	q.grantPiece(g, p)
 	q.takeTurn(l, p.base)
 }
@@ -283,7 +297,7 @@ func (q *Queue) takeTurn(l *waitList, offset uint64) {
 }
 
 // restoreScheduledLease is restoreLease for a queue with a keyScheduler. The message is running already, so it ignores
-// turns and quiet periods, and waits only for the limit and the order of its key.
+// turns, quiet periods and rates, and waits only for the limit and the order of its key.
 func (q *Queue) restoreScheduledLease(g *leaseCall, p *piece) bool {
 	tracker := q.tracker
 	// Note where the lane's fresh messages continue, so that setting this one aside does not hide those before it.

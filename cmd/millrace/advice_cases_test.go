@@ -79,6 +79,7 @@ var settingAdvice = []adviceCase{
 	conflict("set key_in_flight, or", "backoff_frees_key=yes", "1"),
 	conflict("set latest=no or inherit_key=no", "latest=yes inherit_key=yes", ""),
 	conflict("set latest=yes or quiet=0", "quiet=1s", ""),
+	conflict("set key_rate=1/m", "key_rate=1/h", ""),
 	{"shorten quiet, or raise ttl", func(u *user) {
 		u.run("topics create t ttl=2s")
 		u.try("queues create t q latest=yes quiet=2s")
@@ -301,6 +302,14 @@ var backlogAdvice = []adviceCase{
 		u.run("queues set t q " + u.finds(`raise its (\w+)`) + "=100/s")
 		u.receives("t", "q", "a", "b")
 	}),
+	{"raise its key_rate", func(u *user) {
+		u.run("topics create t max_backlog=3", "queues create t q key_rate=1/m", "produce t -k k a b c")
+		u.receives("t", "q", "a")
+		u.run("produce t -k k d")
+		u.try("produce t -k k e")
+		u.run("queues set t q " + u.finds(`raise its (\w+)`) + "=100/s")
+		u.receives("t", "q", "b", "c", "d")
+	}},
 	fullTopic("resume it", []string{"queues create t q", "queues pause t q"}, func(u *user) {
 		u.run("queues resume t " + u.finds(`queue (\w+) has`))
 		u.receives("t", "q", "a", "b")

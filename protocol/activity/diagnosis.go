@@ -238,7 +238,7 @@ func (e *evidence) cause() (State, string) {
 	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval && !e.snoozing():
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
 	// No job has finished only because the rate limit allows less than one in each Window.
-	case rates.finished() == 0 && e.rateBound() && e.Leased == 0 && !e.snoozing():
+	case rates.finished() == 0 && e.paced() && e.Leased == 0 && !e.snoozing():
 		return Behind, waiting(e.Ready, "job")
 	// Workers snooze the jobs instead of finishing them.
 	case rates.finished() == 0 && (e.Snoozed > 0 && e.Leased == 0 || e.snoozing()):
@@ -329,7 +329,7 @@ func (e *evidence) withoutProgress() time.Duration { return min(e.LastFinish.Tim
 func (e *evidence) finishOverdue() bool {
 	pause := e.withoutProgress()
 	meanHandler := e.HandlerSeconds / float64(max(1, e.Handled))
-	if pause < Interval || pause.Seconds() < overdueFactor*meanHandler || e.rateBound() {
+	if pause < Interval || pause.Seconds() < overdueFactor*meanHandler || e.paced() {
 		return false
 	}
 	return pause >= StuckAfter || e.Rates.finished()*pause.Seconds() >= enoughJobs
@@ -381,7 +381,7 @@ func (e *evidence) limit() string {
 		return "; max_in_flight is reached"
 	case e.ConsumerLimited:
 		return "; a worker has reached consumer_in_flight"
-	case e.Ordered && !e.keyBound() && !e.rateBound() && e.Leased > 0:
+	case e.Ordered && !e.keyBound() && !e.paced() && e.Leased > 0:
 		return "; all workers are busy"
 	}
 	return ""

@@ -137,6 +137,9 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 			}
 		}
 	}
+	if e.AtKeyRate > 0 && state != Paused && state != NoWorker {
+		clauses = append(clauses, e.keyRateClause())
+	}
 	if clause := e.suspendedClause(); clause != "" {
 		clauses = append(clauses, clause)
 	}
@@ -152,7 +155,21 @@ func (e *evidence) mostlySnoozed() bool {
 
 // rateBound reports whether the queue's rate limit is what holds jobs back, so that a higher rate would deliver more.
 // That needs a partition at its limit, and ready jobs that do not wait for their key or a quiet period anyway.
-func (e *evidence) rateBound() bool { return e.AtRate > 0 && e.BehindKeys+e.Quiet < e.Ready }
+func (e *evidence) rateBound() bool {
+	return e.AtRate > 0 && e.BehindKeys+e.Quiet+e.AtKeyRate < e.Ready
+}
+
+// keyRateBound reports whether most ready jobs wait for the rate of their key.
+func (e *evidence) keyRateBound() bool { return 2*e.AtKeyRate > e.Ready }
+
+// paced reports whether one of the two rates holds the queue back, so that pauses between its jobs are expected.
+func (e *evidence) paced() bool { return e.rateBound() || e.keyRateBound() }
+
+// keyRateClause says how many keys have used up their rate, and how many jobs wait for that.
+func (e *evidence) keyRateClause() string {
+	return fmt.Sprintf("%s for the key_rate of %s in %s, and more workers do not help those",
+		waiting(e.AtKeyRate, "job"), parse.FormatRate(e.KeyRate), count(e.KeysAtRate, "key"))
+}
 
 // rateClause says that the queue's rate limits it. If the partitions do not share one bucket, it says how many of them
 // have reached their part.

@@ -169,6 +169,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	case r.Held.Messages > 0 && r.Held.Age >= promptWait: // nobody knows when the transaction ends
 	case q.State == Draining:
 		q.Drain = new(Round(e.drainSeconds()))
+	case e.keyRateBound(): // it depends on the key with the most jobs, which is not known
 	// The backlog has only just arrived, and will drain at the queue's rate limit.
 	case q.State == Healthy && e.rateBound():
 		q.Drain = new(Round(float64(r.Ready) * secondsPerDay / float64(max(1, r.Rate))))

@@ -127,6 +127,10 @@ type Reading struct {
 	BeyondLimit uint64 `json:",omitzero"` // of the jobs that wait for a worker, those that max_in_flight would keep back in their partition
 	SharedLimit uint64 `json:",omitzero"` // max_in_flight, if it is one limit for several partitions
 
+	KeyRate    uint64 `json:",omitzero"` // the setting, in jobs per day
+	AtKeyRate  uint64 `json:",omitzero"` // of Ready, those whose key has used up that rate
+	KeysAtRate uint64 `json:",omitzero"` // how many keys those have
+
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
 	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
@@ -251,6 +255,9 @@ func (r *Reading) Add(o *Reading) {
 		r.StrictLeased[lane] += o.StrictLeased[lane]
 	}
 	r.KeyInFlight, r.Quiet = max(r.KeyInFlight, o.KeyInFlight), r.Quiet+o.Quiet
+	r.KeyRate = max(r.KeyRate, o.KeyRate)
+	r.AtKeyRate += o.AtKeyRate
+	r.KeysAtRate += o.KeysAtRate
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
 	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds

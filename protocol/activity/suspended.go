@@ -13,8 +13,8 @@ type Rule string
 // The rules that can be suspended.
 const (
 	RuleFair            Rule = "fair"
-	RuleIndependentKeys Rule = "independent_keys" // with ordered or key_in_flight, a busy key holds up no other
-	RuleKeyLimit        Rule = "key_limit"        // ordered and key_in_flight count all jobs of a key together
+	RuleIndependentKeys Rule = "independent_keys" // with a limit for each key, a busy key holds up no other
+	RuleKeyLimit        Rule = "key_limit"        // the limits for each key count all jobs of a key together
 	RuleLatest          Rule = "latest"
 	RuleOrder           Rule = "order" // the members of batches wait for their turn like other jobs
 	RulePriorities      Rule = "priorities"
@@ -23,7 +23,7 @@ const (
 var consequences = map[Rule]string{
 	RuleFair:            "keys far back in the backlog get no turn",
 	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
-	RuleKeyLimit:        "ordered and key_in_flight hold only within each partition",
+	RuleKeyLimit:        "the limits for each key hold only within each partition",
 	RuleLatest:          "jobs run although newer ones should replace them",
 	RuleOrder:           "parts and callbacks go before other jobs",
 	RulePriorities:      "some jobs count as normal",

@@ -17,6 +17,10 @@ import (
 // DeadLetterQueue is the queue of a dead-letter topic that redrives use.
 const DeadLetterQueue = "dead-letters"
 
+// minKeyRate is 1/m, as a count for each day. It bounds how long a key is remembered, and how long it waits after a
+// restart.
+const minKeyRate = 24 * 60
+
 // IsLastStop reports whether a queue of the topic holds dead letters and has no dead-letter topic for them. A letter
 // that ran out of attempts there would be lost, so the queue's max_attempts does not apply.
 func IsLastStop(topic string, spec *protocol.SubscriptionSpec) bool {
@@ -75,12 +79,17 @@ func CheckQueue(queue string, s protocol.SubscriptionSettings, ttl time.Duration
 		return refuse("with inherit_key, the successors of a job would share its key, so latest could discard them", "set latest=no or inherit_key=no; steps can still name their keys")
 	case on(protocol.SettingQuiet) && !on(protocol.SettingLatest):
 		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")
+	case on(protocol.SettingKeyRate) && s.Get(protocol.SettingKeyRate) < minKeyRate:
+		return refuse("key_rate cannot be below 1/m, because every key waits for one interval after a restart",
+			"set key_rate=1/m")
 	}
 	if err := CheckTTL(queue, s, ttl); err != nil {
 		return err
 	}
-	if queue == DeadLetterQueue && (on(protocol.SettingFair) || on(protocol.SettingLatest) || on(protocol.SettingKeyInFlight)) {
-		return refuse("a redrive needs every dead letter in order, so "+queue+" cannot have fair, key_in_flight or latest", "set them on the queue that runs the jobs")
+	limitsKeys := on(protocol.SettingKeyInFlight) || on(protocol.SettingKeyRate)
+	if queue == DeadLetterQueue && (on(protocol.SettingFair) || on(protocol.SettingLatest) || limitsKeys) {
+		return refuse("a redrive needs every dead letter in order, so "+queue+
+			" cannot have fair, key_in_flight, key_rate or latest", "set them on the queue that runs the jobs")
 	}
 	return nil
 }

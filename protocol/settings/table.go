@@ -157,6 +157,8 @@ var Queue = [...]Row{
 		Risk:    Risk{Harm: Weakens, If: Lowered},
 		Text:    "the application's number for these settings, the filter and the dead-letter topic; a request with a lower one changes nothing",
 		Warning: "Instances of the application that declare a lower revision can no longer change the settings. With 0, all can."},
+	{ID: 278, Name: "key_rate", Type: rate, Max: 1_000_000 * 24 * 3600, Zero: "no limit", Tagged: true,
+		Text: "deliveries of one key to all workers together, such as 2/s; at least 1/m"},
 }
 
 // The ids of the fields that travel among the settings, but that users do not write as settings.

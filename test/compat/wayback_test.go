@@ -22,7 +22,7 @@ import (
 
 // gatedCommands store what the newest release cannot read, so they must be refused until the upgrade is complete. They
 // may use the topic held, which has a message and the queue workers.
-var gatedCommands []string
+var gatedCommands = []string{"queues set held workers key_rate=2/s"}
 
 // ungatedCommands must work during a hold, and store only what the release can read.
 var ungatedCommands = []string{

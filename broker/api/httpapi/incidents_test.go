@@ -256,6 +256,19 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.fill("t", 300)
 			s.workers(1, 5*time.Second)
 		}, 35, activity.Draining, `^[^;]*$`},
+		{"keys at their rate are no stall", `"key_rate":"1/m"`, func(s scene) {
+			for i := range 10 {
+				s.publish(fmt.Sprint("k", i%2), "job")
+			}
+			s.workers(4, 0)
+		}, 115, activity.Draining,
+			`; 6 jobs wait for the key_rate of 1/m in 2 keys, and more workers do not help those\.$`},
+		{"workers are slower than the rate of a key", `"key_rate":"3/s"`, func(s scene) {
+			for range 100 {
+				s.publish("k0", "job")
+			}
+			s.workers(1, 4*time.Second)
+		}, 35, activity.Draining, `^[^;]*$`},
 		{"a snooze is no failure", "", func(s scene) {
 			s.publish("k0", "snoozes")
 			s.workers(1, 0)

@@ -34,6 +34,9 @@ const LevelGrowthWithIDs Level = 9
 // Release 0.9.0 would give such a frame to every queue.
 const LevelGroupLetters Level = 9
 
+// LevelKeyRate allows the queue setting key_rate. Release 0.9.0 can neither read nor apply it.
+const LevelKeyRate Level = 9
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

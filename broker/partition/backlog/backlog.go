@@ -38,6 +38,7 @@ type Queue struct {
 	Unsettled uint64
 	Unread    uint64 // those of Unsettled that its filter has not read yet
 	Dying     uint64 // messages that wait for their dead letters
+	AtKeyRate uint64 // messages that wait for the rate of their key
 	Paused    bool
 	HasRate   bool // which more workers cannot exceed
 }
@@ -54,6 +55,9 @@ func (q Queue) blame() (cause, remedy string) {
 	cause = fmt.Sprintf("queue %s has %s", q.Name, display.Count(q.Unsettled, "unsettled message"))
 	if q.Paused {
 		return cause + " and is paused", "resume it"
+	}
+	if q.AtKeyRate > q.Unsettled/2 {
+		return cause, "raise its key_rate, because more workers do not help"
 	}
 	if q.HasRate {
 		return cause, "raise its rate or add workers"

@@ -62,7 +62,7 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 func (s *stepSource) placement() (flow.Placement, error) {
 	placement := flow.Placement{Home: s.log.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
-	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
+	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight) || s.has(protocol.SettingKeyRate)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
 	inheritsKey, partsToo := s.inheritsKey()
 	placement.KeylessParts = !partsToo

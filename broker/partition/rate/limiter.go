@@ -103,14 +103,18 @@ func (l *Limiter) Join(created, now int64) {
 }
 
 // Spend pays one token for each leased message: first from those drawn from the shared bucket, and the rest from the
-// partition's own. index is the LEASE record if the grants wait for its commit, and otherwise 0. One such record at a
-// time is remembered, so that commitStalled can time it.
-func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit, index uint64, now int64) {
+// partition's own.
+func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit) {
 	for i := range grants {
 		shared := min(drawn.Tokens, int(grants[i].Records))
 		drawn.Tokens -= shared
 		l.tokens -= float64(int(grants[i].Records) - shared)
 	}
+}
+
+// TimeCommit is called after a lease. index is the LEASE record if the grants wait for its commit, and otherwise 0. One
+// such record at a time is remembered, so that commitStalled can time it.
+func (l *Limiter) TimeCommit(index uint64, now int64) {
 	if l.uncommitted == 0 {
 		l.uncommitted, l.leasedAt = index, now
 	}
@@ -141,11 +145,8 @@ func (l *Limiter) Shift(by int64) {
 // part of the rate. Nothing is allowed while an earlier lease is stuck waiting for its commit. If anyReady jobs are
 // held back, Next says when to wake the consumers.
 func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) int {
-	stalled := l.commitStalled(log, now)
 	if shared {
-		if stalled && now >= l.wake && anyReady {
-			l.HoldBack(now, BucketRetry)
-		}
+		l.HoldsForCommit(log, anyReady, now)
 		// Limit the wait, because a long one may date from a time when the partition had only its equal share of the rate.
 		l.wake = min(l.wake, now+int64(longestTokenWait))
 		if now < l.wake {
@@ -155,7 +156,7 @@ func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) 
 	}
 	perSecond := l.perSecond() / float64(log.Topic.Settings().Partitions)
 	l.fill(perSecond, now)
-	if stalled {
+	if l.commitStalled(log, now) {
 		l.tokens = 0
 	}
 	if l.tokens < 1 && anyReady {
@@ -165,6 +166,16 @@ func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) 
 		}
 	}
 	return int(l.tokens)
+}
+
+// HoldsForCommit reports whether an earlier lease is stuck waiting for its commit. If anyReady jobs are held back, Next
+// says when to look again.
+func (l *Limiter) HoldsForCommit(log *partlog.Log, anyReady bool, now int64) bool {
+	stalled := l.commitStalled(log, now)
+	if stalled && now >= l.wake && anyReady {
+		l.HoldBack(now, BucketRetry)
+	}
+	return stalled
 }
 
 // commitStalled reports whether a lease has waited for its commit for longer than stalledCommit. Leasing must then

@@ -51,7 +51,7 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 		return fmt.Errorf("%s is given twice", spec.Name)
 	}
 	if manage.SettingRow(spec).Kind == settings.Rate {
-		v.rateWarning = parse.RateWarning(text)
+		v.rateWarning = cmp.Or(parse.RateWarning(text), v.rateWarning)
 	}
 	v.List = append(v.List, s)
 	return nil

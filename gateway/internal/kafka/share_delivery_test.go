@@ -295,6 +295,23 @@ func TestShareFetchFollowsTheSettingsOfTheQueue(t *testing.T) {
 	})
 }
 
+func TestShareFetchKeepsTheRateOfEachKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.ensureWorkers(client.Visibility(time.Hour), client.KeyRate(2, time.Second))
+		for range 50 {
+			e.publishJobs("a", "b")
+		}
+		k := e.taker()
+		got := 0
+		for began := time.Now(); time.Since(began) < 10*time.Second; got += len(k.values) {
+			k.take(99)
+		}
+		require.InDelta(t, 2*21, got, 4)
+	})
+}
+
 func TestShareFetchTakesPrioritiesAcrossPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

@@ -30,6 +30,27 @@ var controlCases = []testCase{
 		s.ran("a1#1", "a2#1", "b1#1")
 	}},
 
+	{"each key has its own rate, which retries use too", []Feature{Queues, JobControl}, func(s *scene) {
+		s.queue("q", "key_rate=30/m", "backoff_min=0")
+		s.putKeyed("a1", "a2", "b1")
+		s.work(Worker{Slots: 4, Start: steps{"b1#1": {Result: Fail}}.start})
+		s.awaitCounts("q", counts{Acked: 3})
+		s.startedAfter("a2#1", s.startOf("a1#1").Add(-moment/2), 2*time.Second)
+		s.startedAfter("b1#2", s.startOf("b1#1").Add(-moment/2), 2*time.Second)
+		require.True(s, s.startOf("b1#1").Before(s.startOf("a2#1")))
+	}},
+
+	{"a new leader does not exceed the rate of a key", []Feature{Queues, JobControl}, func(s *scene) {
+		s.queue("q", "key_rate=4/m")
+		s.putKeyed("a1", "a2")
+		s.work(Worker{Slots: 4})
+		s.awaitCounts("q", counts{Acked: 1, Ready: 1})
+		s.sleep(moment)
+		s.kill()
+		s.awaitCounts("q", counts{Acked: 2})
+		s.keptRate(4.0 / 60)
+	}},
+
 	{"a job in backoff can free its key", []Feature{Queues, JobControl, FreedKeys}, func(s *scene) {
 		s.queue("q", "key_in_flight=1", "backoff_frees_key=yes", "backoff_min=1h", "backoff_max=1h")
 		s.putKeyed("a1", "a2")
