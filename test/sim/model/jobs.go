@@ -72,8 +72,9 @@ type QueueSettings struct {
 	JitterPercent          int
 	MaxInFlight            int
 	ConsumerInFlight       int
-	RatePerSecond          int // 0 = no limit
-	KeyInFlight            int // 0 = no limit; 1 if Ordered
+	RatePerSecond          int     // 0 = no limit
+	KeyRatePerSecond       float64 // 0 = no limit
+	KeyInFlight            int     // 0 = no limit; 1 if Ordered
 	Quiet                  time.Duration
 
 	Ordered, Fair, Latest, StrictPriorities bool
@@ -272,6 +273,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		r.checkFiltered()
 		r.checkSuspensions()
 		r.checkRate()
+		r.checkKeyRate()
 		r.checkFairness()
 		r.checkPrioritiesUnderRate()
 		r.checkDeliveries()

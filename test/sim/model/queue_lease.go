@@ -107,7 +107,7 @@ func (r *replay) checkPriority(j *job, e Event) {
 	if r.suspended(e.At, e.At, SuspendedPriorities) {
 		return
 	}
-	keysCanWait := r.KeyInFlight > 0 || r.Latest
+	keysCanWait := r.keysCanWait()
 	// A job of a higher priority may be unread behind jobs that wait for their keys.
 	strict := r.StrictPriorities && !r.suspended(e.At, e.At, SuspendedIndependentKeys, SuspendedLatest)
 	asked := r.askedAt(e)
@@ -122,14 +122,16 @@ func (r *replay) checkPriority(j *job, e Event) {
 		// A worker chooses a priority before it asks, and so can miss a job whose key has just become free.
 		if higher && strict && r.visibleBefore(other, asked) {
 			justFreed := keysCanWait && r.keyChangedSince(other, j, asked-r.topic.Slack)
-			r.require(justFreed, "queue/priority", j, "it overtook %v", other)
+			mayBeAtRate := r.KeyRatePerSecond > 0 && other.publish.Key != "" // its wait ends without an event
+			r.require(justFreed || mayBeAtRate, "queue/priority", j, "it overtook %v", other)
 		}
 	}
 }
 
 // checkFreedKeys requires that j overtakes no job whose key has only jobs in backoff, if those free their keys.
 func (r *replay) checkFreedKeys(j *job, e Event) {
-	if !r.BackoffFreesKey || r.Fair || r.suspended(e.At, e.At, SuspendedPriorities, SuspendedIndependentKeys) {
+	inOffsetOrder := !r.Fair && r.KeyRatePerSecond == 0
+	if !r.BackoffFreesKey || !inOffsetOrder || r.suspended(e.At, e.At, SuspendedPriorities, SuspendedIndependentKeys) {
 		return
 	}
 	holdsKey := func(other *job) bool { return other.state == StateLeased || other.state == StateDying }

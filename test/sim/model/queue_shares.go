@@ -40,6 +40,37 @@ func (r *replay) checkRate() {
 	}
 }
 
+// checkKeyRate requires that no key has more deliveries in any period than its rate and a burst allow. A restart or a
+// failover allows nothing more.
+func (r *replay) checkKeyRate() {
+	if r.KeyRatePerSecond == 0 {
+		return
+	}
+	burst := max(1, r.KeyRatePerSecond)
+	earlier := map[string][]time.Duration{}
+	for _, e := range r.leases() {
+		key := r.jobs[e.Address].publish.Key
+		if key == "" {
+			continue
+		}
+		for i, first := range earlier[key] {
+			count, period := len(earlier[key])-i+1, e.At-first
+			if float64(count) > burst+r.KeyRatePerSecond*(period+r.topic.Slack).Seconds() {
+				r.verdict.Require(false, "queue/key-rate",
+					"queue %s leased %d jobs of key %s in the %v from %v, at a rate of %g/s",
+					r.Name, count, key, period, first, r.KeyRatePerSecond)
+				return
+			}
+		}
+		earlier[key] = append(earlier[key], e.At)
+	}
+}
+
+// keysCanWait reports whether a rule can keep a ready job waiting because of its key.
+func (s QueueSettings) keysCanWait() bool {
+	return s.KeyInFlight > 0 || s.KeyRatePerSecond > 0 || s.Latest
+}
+
 // tenant is the jobs of one key and priority.
 type tenant struct {
 	key      string
@@ -49,7 +80,7 @@ type tenant struct {
 // checkFairness requires that two keys get about equal shares for as long as both have jobs waiting.
 func (r *replay) checkFairness() {
 	// With these, a key that has jobs may not be able to take its turn.
-	if !r.Fair || r.KeyInFlight > 0 || r.Latest || r.partitionsCanBlock() {
+	if !r.Fair || r.keysCanWait() || r.partitionsCanBlock() {
 		return
 	}
 	var tenants []tenant
@@ -111,7 +142,7 @@ const priorityNotice = 100 * time.Millisecond
 
 // checkPrioritiesUnderRate requires that a queue with strict priorities spends its rate on the highest one in any partition.
 func (r *replay) checkPrioritiesUnderRate() {
-	if !r.StrictPriorities || r.RatePerSecond == 0 || r.KeyInFlight > 0 || r.Latest || r.partitionsCanBlock() {
+	if !r.StrictPriorities || r.RatePerSecond == 0 || r.keysCanWait() || r.partitionsCanBlock() {
 		return
 	}
 	all := slices.Concat(r.partitions...)

@@ -59,6 +59,7 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		"queue/priority":      func(t *JobTopic, q *Queue) { t.Publishes[0].Priority, q.StrictPriorities = 1, true },
 		"queue/ttl":           func(t *JobTopic, _ *Queue) { t.Publishes[0].TTL = 300 * ms },
 		"queue/rate":          func(_ *JobTopic, q *Queue) { q.RatePerSecond = 1 },
+		"queue/key-rate":      func(_ *JobTopic, q *Queue) { q.KeyRatePerSecond = 1 },
 		"queue/pause":         func(_ *JobTopic, q *Queue) { q.Pauses = []Period{{150 * ms, 250 * ms}} },
 		"queue/settlement":    func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Outcome = Refused },
 		"queue/lease":         func(_ *JobTopic, q *Queue) { q.Deliveries = append(q.Deliveries, q.Deliveries[1]) },

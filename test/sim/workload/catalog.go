@@ -91,6 +91,7 @@ func tunedCatalog() []catalogEntry {
 		{"strict_lanes", ordinary, 20, yes},
 		{"dead_expired", ordinary, 20, yes},
 		{"rate", ordinary, 15, []string{"15/s", "40/s"}},
+		{"key_rate", ordinary, 15, []string{"10/s", "30/s"}},
 		{"retain", ordinary, 45, no},
 		{"fair", ordinary, 30, yes},
 		{"ordered", ordinary, 15, yes},

@@ -86,7 +86,7 @@ type probe struct {
 	delivered map[uint32]bool // by partition
 }
 
-// liftHolds ends a pause, a rate and a quiet period.
+// liftHolds ends a pause, the rates and a quiet period.
 func (q *probe) liftHolds(ctx context.Context) error {
 	spec := q.queue.Spec
 	if spec.Settings.Paused() {
@@ -95,7 +95,7 @@ func (q *probe) liftHolds(ctx context.Context) error {
 		}
 	}
 	change := protocol.SubscriptionSpec{Name: spec.Name}
-	for _, id := range []protocol.SettingID{protocol.SettingRate, protocol.SettingQuiet} {
+	for _, id := range []protocol.SettingID{protocol.SettingRate, protocol.SettingKeyRate, protocol.SettingQuiet} {
 		if spec.Settings.Get(id) != 0 {
 			change.Settings = append(change.Settings, protocol.Setting{ID: id})
 		}

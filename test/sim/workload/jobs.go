@@ -147,6 +147,9 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	} else if limitsKeys {
 		s.Maybe("backoff_frees_key", 50)
 	}
+	if !w.UpgradeHeld() {
+		s.Maybe("key_rate", 20, "1/s", "2/s", "6/s")
+	}
 	return s
 }
 
@@ -162,6 +165,7 @@ func rulesOf(s *Settings) model.QueueSettings {
 		MaxInFlight:      s.Get("max_in_flight"),
 		ConsumerInFlight: s.Get("consumer_in_flight"),
 		RatePerSecond:    s.Get("rate") / secondsPerDay,
+		KeyRatePerSecond: float64(s.Get("key_rate")) / secondsPerDay,
 		KeyInFlight:      max(s.Get("key_in_flight"), s.Get("ordered")),
 		Quiet:            s.Duration("quiet"),
 		Ordered:          s.IsOn("ordered"),
