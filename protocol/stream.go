@@ -10,6 +10,9 @@ const (
 	SubscribeFollower                    // a node of a cluster that follows the partition serves it from its own replica; needs FeatureFollower
 )
 
+// SubscribeSlices, a bit of Subscribe.Flags, lets the broker send a frame that exceeds the credit in parts.
+const SubscribeSlices uint16 = 32
+
 // OffsetsHistory is the OFFSETS request flag that resolves positions against the archive and the log. Start in the
 // reply is then the start of the archive.
 const OffsetsHistory uint16 = 1

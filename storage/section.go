@@ -228,10 +228,9 @@ func (v view) sectionAt(c *Cursor, here int64, stop uint64, limit int64) (Sectio
 // index entry within limit bytes and not past stop. If there is no such entry after c, it walks the headers to the last
 // frame boundary that fits, and includes at least one frame.
 func (s openSegment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit int64) (int64, uint64, error) {
-	if limit <= 1 { // the caller wants one frame, whose end may be cached, so that no header has to be read
-		if pos, offset, ok := s.mappedEnd(c.pos, c.Offset, here); ok {
-			return pos, offset, nil
-		}
+	// The end of a large frame may be cached. If no other frame fits after it, no header has to be read.
+	if pos, offset, ok := s.mappedEnd(c.pos, c.Offset, here); ok && pos-c.pos >= limit {
+		return pos, offset, nil
 	}
 	want := min(here, c.pos+max(limit, 1))
 	e, at, err := s.findEntry(index.ByPos, uint64(want))

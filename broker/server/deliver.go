@@ -63,14 +63,16 @@ func (c *conn) deliver(s *subscription) error {
 		s.endWith(err)
 		return nil
 	}
+	limit := credit
 	if credit >= index.BlockBytes && !s.oneShot {
 		// A section ends at an index entry. Ending at the one before the credit would leave a remainder, which takes
 		// small runs that are found by reading headers.
-		credit = min(credit, protocol.MaxDeliver) + index.BlockBytes
+		limit = min(credit, protocol.MaxDeliver) + index.BlockBytes
 	}
+	limit = min(limit, protocol.MaxDeliver, s.maxFrame)
 	// Read the next section of the log. seen is taken first, so that messages that arrive meanwhile are not missed.
-	seen, before := s.readable(), s.cursor.Offset
-	section, err := s.nextSection(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))
+	seen, start, before := s.readable(), s.cursor, s.cursor.Offset
+	section, err := s.nextSection(&s.cursor, s.stop, limit)
 	// A section exceeds the limit only if it is a single frame, which is then too large for this client.
 	if size := s.view.size(&section); err == nil && size > s.maxFrame {
 		section.Release()
@@ -100,6 +102,15 @@ func (c *conn) deliver(s *subscription) error {
 		section.Release()
 		c.requeue(s)
 		return nil
+	case s.maySlice(&section, before, limit):
+		sliced, err := c.queueSlice(s, &section, start, credit)
+		if err != nil {
+			s.endWith(err)
+		}
+		if sliced || err != nil {
+			section.Release()
+			return nil
+		}
 	}
 	return c.sendRun(s, &section, before, done || s.oneShot)
 }
@@ -200,10 +211,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	}
 	c.sendHead.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, uint32(size))
 	head := s.withEnds(&c.sendHead)
-	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
-	if c.servesConsole() {
-		c.server.counts.consoleRecords.Add(s.cursor.Offset - from)
-	}
+	c.countSending(s, from, s.cursor.Offset, size)
 	o := &c.out
 	o.mu.Lock()
 	// The subscription is removed before its last run is sent, because the client may reuse the id as soon as it reads
@@ -222,6 +230,14 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 		return nil
 	}
 	return c.endRun(err)
+}
+
+// countSending counts the offsets [from, to) of a stream's run, which has size bytes, in the metrics.
+func (c *conn) countSending(s *subscription, from, to uint64, size int64) {
+	s.part.Sending(from, to, to-from, size)
+	if c.servesConsole() {
+		c.server.counts.consoleRecords.Add(to - from)
+	}
 }
 
 // sendRest completes the run that sendRun started, if any. It may block on the peer.

@@ -79,7 +79,7 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 	}
 	known := protocol.SubscribeOneShot | txn.SubscribeUncommitted | txn.SubscribeEnds
 	if r.opcode == protocol.OpSubscribe {
-		known |= protocol.SubscribeHistory
+		known |= protocol.SubscribeHistory | protocol.SubscribeSlices
 		if c.cluster != nil {
 			known |= protocol.SubscribeFollower
 		}
@@ -98,7 +98,8 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 		return nil, nil, err
 	}
 	// A client that has received a damaged frame asks for it again by its offset, so the stored frame is verified.
-	if m.From.Kind == protocol.PositionOffset {
+	// A reader of slices would pay for that with every page, so it asks again without that flag.
+	if m.From.Kind == protocol.PositionOffset && m.Flags&protocol.SubscribeSlices == 0 {
 		_ = d.part.Reader().Verify(reply.Start) // if anything is wrong, Seek or Next reports it
 	}
 	cursor, err := d.part.Reader().Stretch(m.Flags&protocol.SubscribeHistory != 0).Seek(reply.Start)
@@ -142,6 +143,7 @@ func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker
 	s := &subscription{conn: c, id: m.Subscription, handle: d, part: p, correlation: r.correlation,
 		oneShot: m.Flags&protocol.SubscribeOneShot != 0, credit: int64(min(m.Credit, math.MaxInt64))}
 	s.history, s.uncommitted = m.Flags&protocol.SubscribeHistory != 0, m.Flags&txn.SubscribeUncommitted != 0
+	s.slices = m.Flags&protocol.SubscribeSlices != 0 && !s.oneShot
 	// The client wants the ends of the log with each run, which needs a longer header.
 	if m.Flags&txn.SubscribeEnds != 0 {
 		s.head = make([]byte, protocol.HeaderSize+txn.EndsSize)
@@ -159,7 +161,7 @@ func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker
 
 // setRange sets the cursor and the stop offset of a new subscription.
 func (s *subscription) setRange(cursor storage.Cursor, reply *protocol.SubscribeReply) {
-	s.cursor, s.stop = cursor, reply.Stop
+	s.cursor, s.stop, s.unsliced = cursor, reply.Stop, reply.Start
 	if reply.Start >= reply.Stop {
 		s.cursor.Offset = reply.Stop // the range is empty, so skip the batch that contains its start too
 	}

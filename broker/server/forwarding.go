@@ -227,6 +227,7 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		if reply := c.subscribeAtFollower(r, d); reply != nil {
 			return reply, nil
 		}
+		c.dropSlicesFlag(r)
 		m.Subscribe(remote, id, r.frame)
 	default:
 		m.Request(remote, r.frame)

@@ -37,6 +37,7 @@ type subscription struct {
 	oneShot     bool
 	history     bool             // the archive is read too
 	uncommitted bool             // open and aborted transactions are delivered
+	slices      bool             // large frames are sent in parts
 	legacy      *legacyConsumer  // set for a HermitMQ consumer
 	queue       *queueDelivery   // set for a queue subscription
 	claim       *commits.Claim   // set for a member of a consumer group
@@ -49,6 +50,8 @@ type subscription struct {
 	head   []byte    // the header of a run with txn.Ends; nil = the client has not asked for them
 	gaps   bool      // offsets may be missing before the next run
 	parked bool      // waiter may be registered: for the visible end (stream) or the durable end (queue)
+
+	unsliced uint64 // the offset at which the next slice of the frame at the cursor begins, if it lies in that frame
 
 	// guarded by outbox.mu
 	credit      int64 // bytes for a stream, where one run may exceed it; messages for a queue

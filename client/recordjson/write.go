@@ -25,7 +25,7 @@ func AppendLine(dst []byte, topic string, partition uint32, r *protocol.Record) 
 	dst = append(dst, `,"offset":`...)
 	dst = strconv.AppendUint(dst, r.Offset, 10)
 	dst = append(dst, `,"timestamp":"`...)
-	dst = append(dst, RFC3339(r.Timestamp)...)
+	dst = appendRFC3339(dst, r.Timestamp)
 	dst = AppendContent(append(dst, `",`...), r)
 	return append(dst, "}\n"...)
 }
@@ -105,10 +105,14 @@ func AppendString(dst, s []byte) []byte {
 
 // RFC3339 writes a time in ns since 1970; what an int64 cannot hold as a number.
 func RFC3339(ns uint64) string {
+	return string(appendRFC3339(make([]byte, 0, len(time.RFC3339Nano)), ns))
+}
+
+func appendRFC3339(dst []byte, ns uint64) []byte {
 	if ns > 1<<63-1 {
-		return strconv.FormatUint(ns, 10)
+		return strconv.AppendUint(dst, ns, 10)
 	}
-	return time.Unix(0, int64(ns)).UTC().Format(time.RFC3339Nano)
+	return time.Unix(0, int64(ns)).UTC().AppendFormat(dst, time.RFC3339Nano)
 }
 
 // TimeText is RFC3339 for a time that may be missing: the zero time becomes "".

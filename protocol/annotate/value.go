@@ -88,6 +88,9 @@ var Values = []ValueSpec{
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},
 	{"subscribe flags", true, 8, "uncommitted", "deliver up to the visible end, with the messages of open and aborted transactions; needs the feature isolation"},
 	{"subscribe flags", true, 16, "ends", "the payload of each DELIVER is the stable offset and the visible end, 8 bytes each; needs the feature isolation"},
+	{"subscribe flags", true, uint64(protocol.SubscribeSlices), "slices", "a frame that exceeds the credit may arrive " +
+		"as several frames with some of its records, and a later frame may repeat those. The frame at the start is " +
+		"not verified first; after damage, subscribe without this flag. Brokers before 0.10 refuse it"},
 	{"commit flags", true, uint64(protocol.CommitMonotonic), "monotonic", "an item below the group's position succeeds and leaves the position as it is; needs the feature monotonic"},
 	{"offsets flags", true, uint64(protocol.OffsetsHistory), "history", "positions and start refer to the archive followed by the log"},
 	{"offsets flags", true, uint64(protocol.OffsetsUnconfirmed), "unconfirmed", "leaders answer without asking a quorum, so one that has just been replaced may report an old end"},

@@ -15,6 +15,9 @@ import (
 // valuePiece is how much of a large value is encoded at a time. It is a multiple of 3, for base64.
 const valuePiece = 24 << 10
 
+// maxDoubled is the size up to which the text of a page doubles its memory. Beyond it, the unused part would matter.
+const maxDoubled = 2 << 20
+
 // isLarge reports whether a value is encoded in pieces.
 func isLarge(value []byte) bool { return len(value) > 2*valuePiece }
 
@@ -59,6 +62,12 @@ func (l *messageLines) memory() int { return cap(l.text) + l.raw + min(l.extra, 
 
 // appendLine appends a record of a delivery as recordjson.AppendLine does.
 func (l *messageLines) appendLine(topic string, partition uint32, record *protocol.Record) {
+	// append grows a long slice by only a quarter, so it would copy a large page four times over.
+	size := len(l.text)
+	nearlyFull := cap(l.text)-size < size/16
+	if nearlyFull && size <= maxDoubled {
+		l.text = slices.Grow(l.text, size)
+	}
 	l.appendRecord(record, keepDelivered, func(dst []byte, r protocol.Record) []byte { return recordjson.AppendLine(dst, topic, partition, &r) })
 }
 

@@ -26,6 +26,11 @@ const (
 	readCredit       = 256 << 10 // bytes that the broker sends ahead of a request
 	accountStep      = 64 << 10  // bytes by which a response grows between two looks at the budget
 
+	minReadCredit       = 16 << 10 // a block of the log's index; the end of a shorter run is found by reading that block
+	assumedMessageBytes = 128      // until a partition has delivered some
+	minShare            = 2000     // messages of a page for which another partition is worth its subscription
+	groupGrowth         = 4        // how many times more partitions are tried after some had too few messages
+
 	headerCursor = "Millrace-Cursor"
 	headerSuffix = "Millrace-Cursor-Suffix"
 	headerMore   = "Millrace-More"
@@ -37,7 +42,7 @@ type readInput struct {
 	From     *position `query:"from" doc:"Resolved in each partition. Default: start, or end for an event stream."`
 	Cursor   string    `query:"cursor" long:"yes" doc:"Continue after an earlier response, whose Millrace-Cursor header or event id it is. Overrides from."`
 	To       *position `query:"to" doc:"Stop before this position."`
-	Limit    uint32    `query:"limit" range:"1-10000" doc:"Messages, shared among the partitions that have some. Default: 100."`
+	Limit    uint32    `query:"limit" range:"1-10000" doc:"Messages. The first page shares them among the partitions that have some, and in later pages the partitions take turns. Default: 100."`
 	Wait     duration  `query:"wait" doc:"If there is no message, wait this long for one. At most 5m."`
 	Key      *string   `query:"key" long:"yes" doc:"Only messages with this key."`
 	Contains string    `query:"contains" doc:"Only messages whose value contains this text."`
@@ -100,6 +105,7 @@ type readPart struct {
 	announced protocol.Position // next, as of the last event id
 	end       uint64            // where the current scan stops
 	quota     int               // messages that it may still add to the response
+	intake    *httplimit.Intake // of its current subscription
 }
 
 // read serves GET /messages: as an event stream if the client accepts one, and otherwise as one page of JSON Lines.
@@ -249,22 +255,21 @@ func (r *reader) poll(topic uint64) error {
 	return nil
 }
 
-// subscribe subscribes to each of the reader's partitions at its cursor, and stores the start and end offsets that the
-// broker resolves. inboxOf gives the inbox for a partition's index, to is where to stop (nil = never), and credit is
-// the bytes that the broker may send at once. The caller unsubscribes, also after an error.
-func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Position, credit int) ([]*native.Subscription, error) {
+// subscribe subscribes to the partitions with some indexes at their cursors, and stores the start and end offsets that
+// the broker resolves. Each delivers to its intake. The caller unsubscribes, also after an error.
+func (r *reader) subscribe(slots []int, request protocol.Subscribe) ([]*native.Subscription, error) {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
-	subs := make([]*native.Subscription, len(r.parts))
-	err := native.Each(len(subs), native.SubscribeShare, func(i int) (err error) {
-		p, m := &r.parts[i], protocol.Subscribe{From: r.parts[i].next, Credit: uint64(credit)}
-		if to != nil {
-			m.HasTo, m.To = true, *to
-		}
+	subs := make([]*native.Subscription, len(slots))
+	// A group gets as many goroutines as all partitions would, so that several groups take no longer than one.
+	share := max(1, native.SubscribeShare*len(slots)/len(r.parts))
+	err := native.Each(len(subs), share, func(i int) (err error) {
+		p, m := &r.parts[slots[i]], request
+		m.From = p.next
 		var payload []byte
 		var reply protocol.SubscribeReply
-		subs[i], payload, err = r.session.Subscribe(ctx, r.in.Topic, p.number, inboxOf(i), i, protocol.OpSubscribe,
-			func(id uint32) native.Message { m.Subscription = id; return &m })
+		subs[i], payload, err = r.session.Subscribe(ctx, r.in.Topic, p.number, p.intake.Inbox, slots[i],
+			protocol.OpSubscribe, func(id uint32) native.Message { m.Subscription = id; return &m })
 		if err == nil {
 			err = reply.Decode(payload)
 		}
@@ -296,42 +301,95 @@ func (r *reader) scan(limit int) error {
 	}
 }
 
-// subscribeAndScan subscribes to the partitions at their cursors, and fills the response up to limit messages.
+// subscribeAndScan fills the response from the partitions' cursors, up to limit messages.
 func (r *reader) subscribeAndScan(limit int) error {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
-	to := protocol.End
+	request := protocol.Subscribe{Flags: protocol.SubscribeSlices, HasTo: true, To: protocol.End}
 	if r.in.To != nil {
-		to = r.in.To.at(r.now())
+		request.To = r.in.To.at(r.now())
 	}
-	return native.Repeat(ctx, func() error {
-		intakes := make([]*httplimit.Intake, len(r.parts))
-		for i := range intakes {
-			intakes[i] = r.share.NewIntake()
-			intakes[i].Behind = r.more
-		}
-		subs, err := r.subscribe(func(slot int) *native.Inbox { return intakes[slot].Inbox }, &to, 0)
-		defer native.Unsubscribe(subs...)
-		if err != nil {
-			return err
-		}
-		r.appendOpening()
-		return r.scanPartitions(ctx, subs, intakes, limit)
-	})
+	attempt := func() error { return r.scanInTurn(ctx, request, limit) }
+	err := native.Repeat(ctx, attempt)
+	// Without slices, the broker verifies the frames at the cursors. It then knows of the damage, and can repair it.
+	if isUnreadable(err) {
+		request.Flags = 0
+		err = native.Repeat(ctx, attempt)
+	}
+	return err
 }
 
-// scanPartitions divides limit among the partitions that have unread messages, and reads them one at a time. chooseLead
-// picks the first. The others follow with the fewest messages first, so that each leaves the rest of its quota to those
-// that can use it.
-func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription, intakes []*httplimit.Intake, limit int) error {
-	unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return r.backlog(s) == 0 })
-	slices.SortStableFunc(unread, func(a, b *native.Subscription) int { return cmp.Compare(r.backlog(a), r.backlog(b)) })
-	if continues := r.events || r.in.Cursor != ""; continues && len(unread) > 1 {
-		lead := r.chooseLead(len(unread))
-		unread = slices.Concat(unread[lead:lead+1], unread[:lead], unread[lead+1:])
-	}
+// scanInTurn reads groups of partitions until the response is full and more is known to remain, or until all are read.
+// Each subscription costs a seek, so the first group has only as many partitions as can get a large share of the page.
+func (r *reader) scanInTurn(ctx context.Context, request protocol.Subscribe, limit int) error {
+	behind := r.more
 	r.more = false
+	size := max(1, limit/minShare)
+	if !r.resolved() {
+		size = len(r.parts)
+	}
 	// Damage and read errors are reported last, so that the order does not decide which partitions can be read.
+	var damage error
+	for rest := r.slotsInTurn(); len(rest) > 0; size *= groupGrowth {
+		if len(rest) <= 2*size { // another round trip would cost more than it can save
+			size = len(rest)
+		}
+		switch err := r.scanGroup(ctx, rest[:size], request, limit, behind); {
+		case isUnreadable(err):
+			damage = cmp.Or(damage, err)
+		case err != nil:
+			return err
+		}
+		if rest = rest[size:]; r.more && (r.count >= limit || r.full()) {
+			break
+		}
+	}
+	return damage
+}
+
+// resolved reports whether a cursor has given the offsets of all partitions, and a stream has begun. Until then, every
+// partition must be asked for its position.
+func (r *reader) resolved() bool {
+	isOpen := func(p readPart) bool { return p.next.Kind != protocol.PositionOffset }
+	return r.continues() && r.opening == "" && !slices.ContainsFunc(r.parts, isOpen)
+}
+
+// continues reports whether the response is one of a series.
+func (r *reader) continues() bool { return r.events || r.in.Cursor != "" }
+
+// slotsInTurn returns the indexes of r.parts in the order in which they are read. The order is shuffled as a whole,
+// because a rotation would favor a partition that follows empty ones.
+func (r *reader) slotsInTurn() []int {
+	slots := make([]int, len(r.parts))
+	for i := range slots {
+		slots[i] = i
+	}
+	if r.continues() {
+		r.chance().Shuffle(len(slots), func(i, j int) { slots[i], slots[j] = slots[j], slots[i] })
+	}
+	return slots
+}
+
+// scanGroup subscribes to some partitions, and divides the rest of limit among those that have unread messages. It
+// reads them one at a time. In a series of responses, the first keeps its turn. The others follow with the fewest
+// messages first, so that each leaves the rest of its quota to those that can use it.
+func (r *reader) scanGroup(ctx context.Context, slots []int, request protocol.Subscribe, limit int, behind bool) error {
+	for _, slot := range slots {
+		r.parts[slot].intake = r.share.NewIntake()
+		r.parts[slot].intake.Behind = behind
+	}
+	subs, err := r.subscribe(slots, request)
+	defer native.Unsubscribe(subs...)
+	if err != nil {
+		return err
+	}
+	r.appendOpening()
+	unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return r.backlog(s) == 0 })
+	others := unread
+	if r.continues() && len(unread) > 0 {
+		others = unread[1:]
+	}
+	slices.SortStableFunc(others, func(a, b *native.Subscription) int { return cmp.Compare(r.backlog(a), r.backlog(b)) })
 	var damage error
 	for i, s := range unread {
 		p := &r.parts[s.Slot]
@@ -341,7 +399,7 @@ func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription
 		if i == 0 {
 			p.quota = max(p.quota, limit-r.count-r.demand(unread[1:], p.quota))
 		}
-		switch err := r.scanPart(ctx, s, intakes[s.Slot], p); {
+		switch err := r.scanPart(ctx, s, p); {
 		case isUnreadable(err):
 			damage = cmp.Or(damage, err)
 		case err != nil:
@@ -358,17 +416,17 @@ func isUnreadable(err error) bool {
 		errors.Is(err, protocol.StorageFailed)
 }
 
-// chooseLead returns which of n partitions is read first. Only that one is certain to find room in the response, so a
-// fixed order would let a busy partition starve the others. Requests share no state, so the choice depends on the cursor.
-func (r *reader) chooseLead(n int) int {
+// chance returns the source of the partitions' order. Only the first is certain to find room in the response, so a
+// fixed order would let a busy partition starve the others. Requests share no state, so it depends on the cursor.
+func (r *reader) chance() *rand.Rand {
 	var progress uint64
 	for i := range r.parts {
 		progress += r.parts[i].next.Value
 	}
-	return rand.New(rand.NewPCG(progress, 0)).IntN(n)
+	return rand.New(rand.NewPCG(progress, 0))
 }
 
-// demand returns how many messages the partitions of subs can supply if each may add at most quota. scanPartitions
+// demand returns how many messages the partitions of subs can supply if each may add at most quota. scanGroup
 // gives the rest of the page to the partition that it reads first.
 func (r *reader) demand(subs []*native.Subscription, quota int) (n int) {
 	for _, s := range subs {
@@ -400,29 +458,39 @@ func (r *reader) account() {
 
 // scanPart reads one partition until its end, its quota or the end of the response. It gives the broker credit in small
 // steps, so that little is sent that the response cannot take.
-func (r *reader) scanPart(ctx context.Context, s *native.Subscription, in *httplimit.Intake, p *readPart) error {
-	defer in.Close()
-	credit := readCredit
-	// Without a filter, a short page needs little of the log: about 1 KiB for each message.
-	if r.in.Key == nil && r.in.Contains == "" && r.match == nil {
-		credit = min(credit, max(16, p.quota)<<10)
-	}
+func (r *reader) scanPart(ctx context.Context, s *native.Subscription, p *readPart) error {
+	defer p.intake.Close()
+	first, granted, received := p.next.Value, 0, 0
 	for p.next.Value < p.end && p.quota > 0 && !r.full() {
-		s.Credit(credit)
-		arrived, err := in.Wait(ctx, nil, nil)
+		if credit := r.creditFor(p, received, p.next.Value-first) - (granted - received); credit > 0 {
+			s.Credit(credit)
+			granted += credit
+		}
+		arrived, err := p.intake.Wait(ctx, nil, nil)
 		if err != nil {
 			return err
 		}
-		// The next round gives back only the credit that these deliveries have used.
-		credit = 0
 		for i := range arrived {
-			credit += len(arrived[i].Frames)
-			if err := r.take(in, &arrived[i]); err != nil {
+			received += arrived[i].Size
+			if err := r.take(p.intake, &arrived[i]); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// creditFor estimates the bytes of log that the rest of a partition's quota needs, after some offsets have taken some
+// bytes.
+func (r *reader) creditFor(p *readPart, bytes int, offsets uint64) int {
+	if searches := r.in.Key != nil || r.in.Contains != "" || r.match != nil; searches {
+		return readCredit
+	}
+	each := assumedMessageBytes
+	if offsets > 0 {
+		each = min(bytes/int(offsets)+1, readCredit)
+	}
+	return min(max(p.quota*each, minReadCredit), readCredit)
 }
 
 // take adds the selected messages of a delivery to the response and advances the cursor. It stops where the
@@ -542,7 +610,10 @@ func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired boo
 func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired bool) (bool, error)) error {
 	in := r.share.NewIntake()
 	defer in.Close()
-	subs, err := r.subscribe(func(int) *native.Inbox { return in.Inbox }, nil, max(1, readCredit/len(r.parts)))
+	for i := range r.parts {
+		r.parts[i].intake = in
+	}
+	subs, err := r.subscribe(r.slotsInTurn(), protocol.Subscribe{Credit: uint64(max(1, readCredit/len(r.parts)))})
 	defer native.Unsubscribe(subs...)
 	if err != nil {
 		return err

@@ -15,6 +15,9 @@ type Level = releases.Level
 // refuses that section.
 const LevelSavedBacklogs Level = 9
 
+// LevelStreamSlices lets a node forward protocol.SubscribeSlices. Release 0.9.0 refuses that flag.
+const LevelStreamSlices Level = 9
+
 // LevelSharedInFlight makes max_in_flight one limit for all partitions. Release 0.9.0 cannot say how many slots it has.
 const LevelSharedInFlight Level = 9
 

@@ -114,6 +114,10 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 		}
 		return min(s.reader.Tracker.SkipAborted(offset), s.End()), nil
 	case protocol.PositionOffset:
+		// A seek reads a block of the log, so it is used only for its error.
+		if where.Start() <= pos.Value && pos.Value <= s.reader.Log.Visible().Offset {
+			return pos.Value, nil
+		}
 		if _, err := where.Seek(pos.Value); err != nil {
 			return 0, s.reader.Log.At(err)
 		}
