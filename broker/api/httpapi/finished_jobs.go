@@ -174,10 +174,9 @@ func (p *finishedPage) addPartition(n uint32, end uint64, most int) (uint64, err
 			}
 		}
 	}
-	err := search.Each(p.ctx, func(status jobtrack.Status, r *client.Record) (more bool, err error) {
+	err := search.Each(p.ctx, most, func(status jobtrack.Status, r *client.Record) (more bool, err error) {
 		err = p.add(status, r)
-		most--
-		return most > 0 && !p.full(), err
+		return !p.full(), err
 	})
 	if search.End <= search.Start {
 		return 0, err

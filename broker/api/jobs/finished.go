@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -21,6 +22,8 @@ const (
 	finishedWindow = 512
 	// longBacklog is the number of ready jobs in a partition from which a search skips them instead of examining each.
 	longBacklog = 10_000
+	// keptBytes bounds the messages that one read keeps, unless it has only one.
+	keptBytes = 1 << 20
 )
 
 // Budget bounds the work for one page of a search.
@@ -80,22 +83,34 @@ func (s *FinishedSearch) SkipBacklog(ctx context.Context, p *protocol.Subscripti
 	return nil
 }
 
-// Each calls take for the selected jobs, until it returns false or an error, or the budget is spent. It always examines
-// some offsets, so that every page makes progress. The record is valid during the call, and nil if it cannot be read.
-func (s *FinishedSearch) Each(ctx context.Context, take func(jobtrack.Status, *client.Record) (more bool, err error)) error {
+// TakeFinished receives a finished job. The record is valid during the call, and nil if it cannot be read.
+type TakeFinished func(jobtrack.Status, *client.Record) (more bool, err error)
+
+// Each calls take for up to most of the selected jobs, until it returns false or an error, or the budget is spent. It
+// always examines some offsets, so that every page makes progress.
+func (s *FinishedSearch) Each(ctx context.Context, most int, take TakeFinished) error {
+	counted := func(status jobtrack.Status, r *client.Record) (bool, error) {
+		most--
+		more, err := take(status, r)
+		return more && most > 0, err
+	}
 	for s.End > s.Start {
 		from := s.End - min(s.End-s.Start, finishedWindow)
 		settled, err := s.settledFrom(ctx, from)
 		if err != nil {
 			return err
 		}
-		for offsets := range slices.Chunk(settled, jobwire.MaxLookups) {
-			more, err := s.examine(ctx, offsets, take)
-			if !more || err != nil || s.Budget.Spent() {
-				return err
-			}
+		statuses, examined, err := s.selectAmong(ctx, settled, most)
+		if err != nil {
+			return err
+		}
+		if more, err := s.takeAll(ctx, statuses, counted); !more || err != nil {
+			return err
 		}
 		s.End = from
+		if examined < len(settled) {
+			s.End = settled[examined-1]
+		}
 		if s.Budget.Spent() {
 			break
 		}
@@ -124,32 +139,83 @@ func (s *FinishedSearch) settledFrom(ctx context.Context, from uint64) (settled 
 	return settled, nil
 }
 
-// examine passes the selected jobs among some descending offsets to take, and lowers End past those that it has examined.
-func (s *FinishedSearch) examine(ctx context.Context, offsets []uint64, take func(jobtrack.Status, *client.Record) (bool, error)) (more bool, err error) {
-	matching, err := s.withHeaders(ctx, offsets)
-	if err != nil {
-		return false, err
+// selectAmong examines some descending offsets until it has selected most jobs or the budget is spent. It returns the
+// statuses of those jobs, and how many offsets it has examined.
+func (s *FinishedSearch) selectAmong(ctx context.Context, offsets []uint64, most int) ([]jobtrack.Status, int, error) {
+	var selected []jobtrack.Status
+	examined := 0
+	for examined < len(offsets) && len(selected) < most {
+		// It looks up only as many as are missing, unless many were not selected.
+		n := max(most-len(selected), examined-len(selected))
+		n = min(n, jobwire.MaxLookups, len(offsets)-examined)
+		matching, err := s.withHeaders(ctx, offsets[examined:][:n])
+		if err != nil {
+			return nil, 0, err
+		}
+		statuses, err := s.lookUp(ctx, matching)
+		if err != nil {
+			return nil, 0, err
+		}
+		selected, examined = append(selected, statuses...), examined+n
+		if s.Budget.Spent() {
+			break
+		}
 	}
-	statuses, err := s.lookUp(ctx, matching)
-	if err != nil {
-		return false, err
-	}
-	more = true
-	for _, status := range statuses {
-		err := ReadAt(ctx, s.Client, s.Topic, s.Partition, []uint64{status.Offset}, func(_ int, r *client.Record) (err error) {
-			// If compaction has removed both the message and its outcome, there is nothing to show.
-			if r != nil || status.State != protocol.StateSettled {
-				more, err = take(status, r)
+	return selected, examined, nil
+}
+
+// takeAll passes jobs with descending offsets to take, and lowers End past each. If their messages are too
+// large to be kept together, it reads them in smaller groups.
+func (s *FinishedSearch) takeAll(ctx context.Context, jobs []jobtrack.Status, take TakeFinished) (bool, error) {
+	records, fitted, err := s.copyMessages(ctx, jobs)
+	if errors.Is(err, errTooMuchToKeep) {
+		for group := range slices.Chunk(jobs, max(1, fitted)) {
+			if more, err := s.takeAll(ctx, group, take); !more || err != nil {
+				return false, err
 			}
-			return err
-		})
+		}
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	for i, status := range jobs {
 		s.End = status.Offset
-		if !more || err != nil {
+		// If compaction has removed both the message and its outcome, there is nothing to show.
+		if records[i] == nil && status.State == protocol.StateSettled {
+			continue
+		}
+		if more, err := take(status, records[i]); !more || err != nil {
 			return false, err
 		}
 	}
-	s.End = offsets[len(offsets)-1]
 	return true, nil
+}
+
+var errTooMuchToKeep = errors.New("the messages are too large to be kept together")
+
+// copyMessages reads the messages of jobs with descending offsets. The log is read upward, so they have to be kept. If
+// several exceed keptBytes, it fails with errTooMuchToKeep, and says how many have fitted.
+func (s *FinishedSearch) copyMessages(ctx context.Context, jobs []jobtrack.Status) ([]*client.Record, int, error) {
+	var ascending []uint64
+	for _, status := range slices.Backward(jobs) {
+		ascending = append(ascending, status.Offset)
+	}
+	records := make([]*client.Record, len(jobs))
+	size, fitted := 0, 0
+	err := ReadAt(ctx, s.Client, s.Topic, s.Partition, ascending, func(i int, r *client.Record) error {
+		if r == nil {
+			return nil
+		}
+		size += len(r.Key) + len(r.Value) + len(r.Headers)
+		if size > keptBytes && len(jobs) > 1 {
+			fitted = i
+			return errTooMuchToKeep
+		}
+		records[len(jobs)-1-i] = r.Clone()
+		return nil
+	})
+	return records, fitted, err
 }
 
 // withHeaders returns those of some descending offsets whose messages Match selects, and counts all against the budget.
@@ -170,20 +236,21 @@ func (s *FinishedSearch) withHeaders(ctx context.Context, offsets []uint64) (mat
 	return matching, err
 }
 
-// lookUp returns the statuses of those jobs at some offsets that have ended in the selected state.
+// lookUp returns the statuses of those jobs at some descending offsets that have ended in the selected state.
 func (s *FinishedSearch) lookUp(ctx context.Context, offsets []uint64) (statuses []jobtrack.Status, err error) {
 	if len(offsets) == 0 {
 		return nil, nil
 	}
 	request := jobwire.Lookups{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue}, Search: jobwire.WithDetails}
-	for _, offset := range offsets {
+	// The broker reads the log most cheaply upward.
+	for _, offset := range slices.Backward(offsets) {
 		request.Jobs = append(request.Jobs, jobwire.Selector{Offset: offset})
 	}
 	var reply jobwire.Findings
 	if err := s.Client.Ask(ctx, protocol.OpJobLookup, s.Topic, &request, &reply); err != nil {
 		return nil, err
 	}
-	for _, found := range reply.Jobs {
+	for _, found := range slices.Backward(reply.Jobs) {
 		switch {
 		case found.Code == protocol.UnknownJob: // it was aborted, removed, or meant for another queue
 		case found.Code != protocol.OK:

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // Status serves JOB_STATUS, the request for the status of a single job. It is LookUp for one job, with that job's
@@ -55,12 +56,15 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 	}
 	found, decided := make([]jobwire.Finding, len(m.Jobs)), uint64(0)
 	moves := follower{moves: m.Search}
+	var shared sharedOutcomes
+	frames := x.log.Storage.FrameReader()
+	defer frames.Close()
 	for i, job := range m.Jobs {
 		if at, ok := forgotten[job.ID]; ok && job.ByID() {
 			job = at
 		}
 		j := x.search(queue)
-		j.id = job.ID
+		j.id, j.shared, j.frames = job.ID, &shared, frames
 		j.Offset, j.Ticket = job.Offset, job.Ticket
 		err := j.run(ctx)
 		if err == nil {
@@ -102,6 +106,10 @@ type jobSearch struct {
 	id        string
 	notBefore uint64 // the records before this index are not read
 	past      pastRuns
+
+	// what the lookups of one request share; may be nil
+	shared *sharedOutcomes
+	frames *storage.FrameReader
 
 	generation  uint32
 	decided     uint64 // the index of the record that ended the job; 0 = none was read
@@ -232,11 +240,14 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		return err
 	}
 	within := logindex.Range{First: 1, Last: math.MaxUint64}
-	frames := j.log.Storage.FrameReader()
-	defer frames.Close()
+	frames := j.frames
+	if frames == nil {
+		frames = j.log.Storage.FrameReader()
+		defer frames.Close()
+	}
 	// If the message can be read, the search starts at its frame. Otherwise it goes on from the start, since an outcome
 	// may outlast a compacted or damaged message.
-	if f, err := frames.Offset(j.Offset); err == nil {
+	if f, err := frames.Excerpt(j.Offset); err == nil {
 		within.First = f.Index()
 		prelude := f.Prelude()
 		to, addressed := flow.Addressee(&prelude)
@@ -252,9 +263,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		within.First = max(within.First, lastRun)
 	}
 	within.First = max(within.First, j.notBefore)
-	var record protocol.SettleRecord
-	_, err = j.scan(ctx, ranges, within, func(f protocol.Frame) (bool, error) { return j.endsJob(f, &record) })
-	return err
+	return j.scanOutcomes(ctx, ranges, within)
 }
 
 // readState fills in what the queue has in memory about the job, after ending the job if it has expired. Unless that is
@@ -316,25 +325,17 @@ func (j *jobSearch) setExpiry(left time.Duration, now int64) {
 	}
 }
 
-// endsJob updates the status with what the record f says about the job, and reports whether the job ends there. A job
-// ends in a FILTER or SETTLE record, or in a TXN record that acks it. record is scratch space.
-func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (ended bool, err error) {
+// endsJob updates the status with what a record says about the job, and reports whether the job ends there. A job
+// ends in a FILTER or SETTLE record, or in a TXN record that acks it.
+func (j *jobSearch) endsJob(outcome *outcomeRecord) (ended bool, err error) {
+	f, record := outcome.frame, &outcome.settled
 	if r, isFilter := logread.FilterRecord(f); isFilter && r.Generation == j.generation && r.Filtered(j.Offset) && !j.past.dying {
 		j.State, j.Error = protocol.StateSettled, jobwire.ReasonFiltered
 		j.At, j.decided = f.Header().Timestamp(), f.Index()
 		return true, nil
 	}
-	settlement := f
-	if f.Opcode() == protocol.ControlTxn {
-		if settlement, err = txn.InputOf(f); err != nil {
-			return false, err
-		}
-	}
-	if settlement.Opcode() != protocol.ControlSettle {
+	if record.Generation != j.generation {
 		return false, nil
-	}
-	if err := record.Decode(settlement.Body()); err != nil || record.Generation != j.generation {
-		return false, err
 	}
 	for i := range record.Items {
 		if it := &record.Items[i]; it.Base <= j.Offset && j.Offset < it.End() {
