@@ -3,7 +3,9 @@ package client_test
 import (
 	"context"
 	"log/slog"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -116,6 +118,60 @@ func TestWorkManyCancelsTheHandlerOnceAllJobsAreLost(t *testing.T) {
 		})
 		require.ErrorIs(t, cause, protocol.LeaseLost)
 	})
+}
+
+func TestWorkManyFillsItsSetsAgainUnderABacklog(t *testing.T) {
+	for _, concurrency := range []int{1, 2} {
+		testenv.Run(t, func(t *testing.T) {
+			c := testenv.Start(t).Client()
+			w := newSetWorker(t, c, 1, "")
+			sizes := make(chan int, 1000)
+			var first sync.Once
+			options := client.SetOptions{Size: 20, Concurrency: concurrency}
+			w.workFor(time.Minute, options, func(_ context.Context, set []*client.Delivery) error {
+				first.Do(func() { publishKeys(t, c, 200) })
+				time.Sleep(300 * time.Millisecond)
+				sizes <- len(set)
+				return nil
+			})
+			require.Len(t, sizes, 1+200/20)
+		})
+	}
+}
+
+func TestWorkManyMakesFewRequestsForEachSet(t *testing.T) {
+	const jobs = 6400
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(64))
+		require.NoError(t, err)
+		w := newSetWorker(t, c, 0, "")
+		publishKeys(t, c, jobs)
+		handled := 0
+		w.workFor(time.Minute, client.SetOptions{}, func(_ context.Context, set []*client.Delivery) error {
+			handled += len(set)
+			return nil
+		})
+		require.Equal(t, jobs, handled)
+		counts := map[string]uint64{}
+		for _, s := range b.Server.Stats() {
+			counts[s.Name] = s.Value
+		}
+		require.Less(t, counts["delivers"], uint64(jobs/25))
+		require.Less(t, counts["requests"], uint64(jobs/10)) // half of that opens the partitions and subscribes
+	})
+}
+
+// publishKeys stores n jobs with different keys, in batches.
+func publishKeys(t *testing.T, c *client.Client, n int) {
+	p, err := c.NewProducer()
+	require.NoError(t, err)
+	for i := range n {
+		m := client.Message{Topic: "t", Key: []byte(strconv.Itoa(i)), Value: []byte("job")}
+		require.NoError(t, p.AsyncContext(t.Context(), m, func(_ client.Ack, err error) { assert.NoError(t, err) }))
+	}
+	require.NoError(t, p.Close(t.Context()))
 }
 
 func TestWorkManyInterceptsEachJob(t *testing.T) {

@@ -143,10 +143,11 @@ func (c *Collector) seal(s *set) {
 
 // serve is the goroutine of a set. It gives every member an outcome.
 func (c *Collector) serve(s *set) {
-	c.awaitJobs(s)
+	c.awaitJobs(s, c.cfg.Wait)
 	hasTurn := c.awaitTurn() // the set goes on filling meanwhile
 	if hasTurn {
 		defer func() { <-c.turns }()
+		c.awaitJobs(s, c.workers.c.refillWait())
 	}
 	c.mu.Lock()
 	c.seal(s)
@@ -156,15 +157,14 @@ func (c *Collector) serve(s *set) {
 		c.workers.c.stop() // unsubscribe first, or the released jobs would come back
 	}
 	if stopping || !hasTurn {
-		finishAll(s.members, errNotStarted)
+		c.finishAll(s.members, errNotStarted)
 		return
 	}
 	c.run(s.members)
 }
 
-// awaitJobs waits until s is full, its time is over, or work stops.
-func (c *Collector) awaitJobs(s *set) {
-	wait := c.cfg.Wait
+// awaitJobs waits until s is full, the wait is over, or work stops.
+func (c *Collector) awaitJobs(s *set, wait time.Duration) {
 	if s.key.attempt > 1 {
 		wait = min(wait, retryWait)
 	}
@@ -188,7 +188,8 @@ func (c *Collector) awaitTurn() bool {
 	return false
 }
 
-func finishAll(members []*member, err error) {
+func (c *Collector) finishAll(members []*member, err error) {
+	c.workers.c.endSet(len(members))
 	for _, m := range members {
 		m.outcome <- err
 	}

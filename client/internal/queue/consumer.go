@@ -72,6 +72,7 @@ type consumer struct {
 	window             window
 	batch              loopBatch
 	throttle           throttle
+	ending             endingSets
 	confirming         bool        // workers may be waiting for an extension; see confirmNext
 	busy               int         // workers that have a message
 	timer              *time.Timer // runs returnWaiting
@@ -184,6 +185,11 @@ func (c *consumer) take(w *worker) (*Delivery, error) {
 		w.busy = false
 		c.busy--
 		c.window.recordJob(time.Duration(now-w.since), w.bytes)
+		if c.ending.lastReturns() {
+			c.mu.Unlock()
+			c.send()
+			c.mu.Lock()
+		}
 	}
 	for ; ; now = c.now() {
 		switch {

@@ -162,6 +162,9 @@ func (c *consumer) room(size int) int {
 // mu.
 func (c *consumer) choose() (*queuePart, request) {
 	o, w := &c.pool, &c.window
+	if c.ending.workers > 0 { // more room is about to become free
+		return nil, request{}
+	}
 	// While messages still wait for a worker, let room accumulate for a larger request.
 	if room := c.room(w.size); room <= 0 || c.ready.Len() > 0 && room < (w.size-w.workers)/2 {
 		return nil, request{}

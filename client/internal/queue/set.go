@@ -43,13 +43,13 @@ func (c *Collector) run(members []*member) {
 	}()
 	select {
 	case err := <-returned:
-		finishAll(members, err)
+		c.finishAll(members, err)
 		return
 	case <-ctx.Done():
 	}
 	select {
 	case err := <-returned:
-		finishAll(members, err)
+		c.finishAll(members, err)
 	case <-time.After(c.workers.c.cfg.Grace):
 		c.handleHung(members, context.Cause(ctx), timeout > 0, returned)
 	}
@@ -109,7 +109,7 @@ func (c *Collector) handleHung(members []*member, cause error, hasTimeout bool, 
 		"jobs", len(members), "subscription", consumer.cfg.Spec.Name, "cause", cause)
 	if hasTimeout {
 		c.workers.countAbandoned(1)
-		finishAll(members, cause)
+		c.finishAll(members, cause)
 		go func() {
 			<-returned
 			c.workers.countAbandoned(-1)
@@ -117,16 +117,16 @@ func (c *Collector) handleHung(members []*member, cause error, hasTimeout bool, 
 		return
 	}
 	if errors.Is(cause, errDrainOver) { // the jobs are released without waiting for the handler
-		finishAll(members, cause)
+		c.finishAll(members, cause)
 		members = nil
 	}
 	c.workers.countBlockedSet(1)
 	defer c.workers.countBlockedSet(-1)
 	select {
 	case err := <-returned:
-		finishAll(members, err)
+		c.finishAll(members, err)
 	case <-c.workers.tooManyHung:
-		finishAll(members, cause)
+		c.finishAll(members, cause)
 	}
 }
 

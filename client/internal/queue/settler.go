@@ -170,6 +170,9 @@ func (c *consumer) nextRequest() *settleRequest {
 	if c.unsent == 0 || c.sendConn == nil || c.settleRequests >= maxSettleRequests || c.settleRequestBytes >= maxSettleRequestBytes {
 		return nil
 	}
+	if c.ending.workers > 0 && !c.urgent { // more settles are about to follow
+		return nil
+	}
 	// Find the next partition that has pending settles and may send them.
 	var p *queuePart
 	for range c.parts {
