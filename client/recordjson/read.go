@@ -19,8 +19,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// MaxLine bounds a line: one byte of a message takes up to six in JSON.
-const MaxLine = 6*protocol.MaxMessageBytes + 1<<20
+// MaxLine bounds the line of a message of some bytes. One byte takes up to six in JSON.
+func MaxLine(messageBytes int) int { return 6*messageBytes + 1<<20 }
+
+// MaxBase64Line bounds the line of any message whose value is in base64, or is text with few escapes.
+const MaxBase64Line = protocol.MaxMessageBytes/3*4 + 1<<20
 
 // contentFields are the fields of a JSON line that make the message.
 var contentFields = []string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority", "id"}

@@ -14,6 +14,7 @@ import (
 type lineReader struct {
 	raw     bool                 // keep every other byte: do not remove a byte order mark, or the CR of a CRLF
 	longest int                  // bytes of a line
+	longer  func() int           // asked once for a higher limit, when a line exceeds longest; may be nil
 	warn    func(string, ...any) // told of input whose lines end in CR only; may be nil
 }
 
@@ -22,25 +23,32 @@ type lineReader struct {
 // Errors: those of r and take; TooLarge for a line that is too long; errUTF16.
 func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 	in := bufio.NewReaderSize(r, 256<<10)
-	var long []byte // the beginning of a line that does not fit the buffer
+	// The beginning of a line that does not fit the buffer is kept in pieces. Growing one slice would leave several
+	// times as much garbage before the line is refused.
+	var pieces [][]byte
+	size := 0
 	for first := true; ; {
 		part, err := in.ReadSlice('\n')
-		if len(long)+len(part) > l.longest+len("\r\n") {
-			return &protocol.Error{Code: protocol.TooLarge, Detail: "line", Actual: uint64(len(long) + len(part)),
+		size += len(part)
+		if l.exceeds(size) && l.longer != nil {
+			l.longest, l.longer = max(l.longest, l.longer()), nil
+		}
+		if l.exceeds(size) {
+			return &protocol.Error{Code: protocol.TooLarge, Detail: "line", Actual: uint64(size),
 				Limit: uint64(l.longest), Setting: "max_message_bytes"}
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {
-			long = append(long, part...)
+			pieces = append(pieces, bytes.Clone(part))
 			continue
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
 		line := part
-		if len(long) > 0 {
-			line = append(long, part...)
-			long = long[:0]
+		if len(pieces) > 0 {
+			line = bytes.Join(append(pieces, part), nil)
 		}
+		pieces, size = nil, 0
 		if first && !l.raw {
 			if err := l.checkStart(line); err != nil {
 				return err
@@ -62,6 +70,9 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 		}
 	}
 }
+
+// exceeds reports whether a line of size bytes, which may include its line ending, is too long.
+func (l lineReader) exceeds(size int) bool { return size > l.longest+len("\r\n") }
 
 // errUTF16 refuses text that splitting at the byte LF would break.
 var errUTF16 = errors.New("the input starts with a UTF-16 byte order mark; convert it to UTF-8, such as with iconv -f UTF-16 -t UTF-8")

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"io"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -42,6 +43,19 @@ func TestLines(t *testing.T) {
 func TestLineLongerThanAnyMessageIsRefusedBeforeItIsKept(t *testing.T) {
 	err := rawLines.each(io.MultiReader(strings.NewReader("a\n"), endless{}), func([]byte) error { return nil })
 	require.ErrorIs(t, err, protocol.TooLarge)
+}
+
+func TestRefusedLineTakesOnlyItsOwnMemory(t *testing.T) {
+	const limit = 8 << 20
+	asked := 0
+	lines := lineReader{longest: limit / 2, longer: func() int { asked++; return limit }}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	err := lines.each(endless{}, func([]byte) error { return nil })
+	runtime.ReadMemStats(&after)
+	require.EqualValues(t, limit, protocol.AsError(err).Limit)
+	require.Equal(t, 1, asked)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*limit))
 }
 
 // endless is a line without end.

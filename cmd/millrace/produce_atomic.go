@@ -47,7 +47,7 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 	}
 	in, number := lineReader{raw: o.raw, longest: protocol.MaxMessageBytes, warn: c.Notice}, 1
 	if o.json() {
-		in = lineReader{longest: recordjson.MaxLine}
+		in = lineReader{longest: recordjson.MaxLine(txn.MaxBytes)}
 	}
 	err := in.each(c.Input(ctx), func(line []byte) (err error) {
 		line = append([]byte{}, line...) // the reader reuses its buffer; an empty line must not become a nil value

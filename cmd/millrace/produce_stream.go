@@ -89,7 +89,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 	var err error
 	switch {
 	case s.o.json():
-		in := lineReader{longest: recordjson.MaxLine}
+		in := lineReader{longest: recordjson.MaxBase64Line, longer: func() int { return s.longestJSONLine(ctx) }}
 		err = in.each(s.c.Input(ctx), func(text []byte) error {
 			for line := range bytes.SplitSeq(text, []byte("\r")) { // no JSON string contains a CR, so it ends a line too
 				if err := s.sendJSON(ctx, line); err != nil {
@@ -257,6 +257,18 @@ func (s *stream) sendJSON(ctx context.Context, line []byte) error {
 	}
 	m.ID = cmp.Or(m.ID, s.o.idOf(s.submitted+1))
 	return s.send(ctx, m)
+}
+
+// longestJSONLine returns the bytes of the longest line whose message the topic could accept, or 0 if that is unknown.
+func (s *stream) longestJSONLine(ctx context.Context) int {
+	ctx, cancel := context.WithTimeout(ctx, s.c.Patience())
+	defer cancel()
+	topic, err := s.client.DescribeTopic(ctx, s.c.Args[0])
+	if err != nil {
+		return 0
+	}
+	limit, _ := topic.Settings.Get(protocol.SettingMaxMessageBytes) // without it, the default is too small to matter
+	return recordjson.MaxLine(int(limit))
 }
 
 // trimJSONLine removes white space, and the BOM of a concatenated file.

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
-	"os"
 	"strings"
 )
 
@@ -16,14 +15,14 @@ import (
 // ReadPEM returns the contents of a PEM file as UTF-8 with LF line endings. It converts a certificate in DER, the
 // format that Windows exports by default.
 func ReadPEM(name string) ([]byte, error) {
-	data, err := os.ReadFile(name)
+	data, err := ReadFile(name, MaxFileBytes)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := x509.ParseCertificate(data); err == nil {
 		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: data}), nil
 	}
-	text := strings.Join(Lines(Decode(data)), "\n")
+	text := WithLF(Decode(data))
 	// A chain is often made of concatenated files, each of which may have a byte order mark or lack its last newline.
 	text = strings.ReplaceAll(text, "\ufeff", "")
 	text = strings.ReplaceAll(text, "----------BEGIN ", "-----\n-----BEGIN ")

@@ -37,8 +37,25 @@ var lineEndings = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 // Lines splits decoded text at every LF, CRLF and CR. As with strings.Split there is at least one line, and text
 // that ends with a line ending has an empty last line.
 func Lines(text []byte) []string {
-	return strings.Split(lineEndings.Replace(string(text)), "\n")
+	return strings.Split(WithLF(text), "\n")
 }
+
+// CutLine returns the first line of decoded text without its line ending, and the text after that. Unlike Lines it
+// needs no memory for each line.
+func CutLine(text []byte) (line, rest []byte) {
+	for i, c := range text {
+		switch {
+		case c == '\n':
+			return text[:i], text[i+1:]
+		case c == '\r':
+			return text[:i], bytes.TrimPrefix(text[i+1:], []byte("\n"))
+		}
+	}
+	return text, nil
+}
+
+// WithLF returns decoded text with every line ending as LF.
+func WithLF(text []byte) string { return lineEndings.Replace(string(text)) }
 
 // TrimLineEnding removes one trailing LF, CRLF or CR from a line.
 func TrimLineEnding(line []byte) []byte {

@@ -53,7 +53,7 @@ func readACLs(c *cli.Call, name string) ([]access.Rule, error) {
 		defer f.Close()
 		in = f
 	}
-	text, err := io.ReadAll(in)
+	text, err := textfile.ReadAll("the listing", in, textfile.MaxFileBytes)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // Dial connects to the broker without a client, for commands that speak the protocol directly. It uses TLS if the
@@ -69,5 +70,5 @@ func (c *Call) readSecret() ([]byte, error) {
 	if info.Size() > maxSecret {
 		return nil, fmt.Errorf("%s has %d bytes, at most %d", name, info.Size(), maxSecret)
 	}
-	return os.ReadFile(name)
+	return textfile.ReadFile(name, maxSecret)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/netutil"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // installedConfig is the configuration file of a node that was installed as a service.
@@ -62,7 +63,7 @@ func (c *Call) localNode() (dir, addr string) {
 	src := config.Sources{File: c.expandHome(c.Getenv("MILLRACE_CONFIG", installedConfig)), Env: c.Env}
 	// Reading a pipe would block, or take its text from the node.
 	if info, err := os.Stat(src.File); err == nil && info.Mode().IsRegular() {
-		src.Text, _ = os.ReadFile(src.File) // a user who may not read it is not meant to use the socket
+		src.Text, _ = textfile.ReadFile(src.File, config.MaxFileBytes) // a user who may not read it has no socket
 	}
 	dir = src.Lookup("storage.data_dir")
 	host, port, err := net.SplitHostPort(src.Lookup("listen.client"))

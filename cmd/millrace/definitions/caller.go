@@ -2,7 +2,6 @@ package definitions
 
 import (
 	"flag"
-	"os"
 	"slices"
 	"strings"
 
@@ -26,7 +25,7 @@ func callerOf(fs *flag.FlagSet) (Caller, error) {
 	value := func(name string) string { return fs.Lookup(name).Value.String() }
 	switch {
 	case value("token-file") != "":
-		text, err := os.ReadFile(value("token-file"))
+		text, err := textfile.ReadFile(value("token-file"), textfile.MaxFileBytes)
 		return Caller{tokenID: access.TokenID(strings.TrimSpace(textfile.FirstLine(text)))}, err
 	case value("user") != "":
 		return Caller{Name: value("user")}, nil

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/parse"
+	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -91,7 +91,7 @@ func Read(ctx context.Context, c *cli.Call, names ...string) (*Set, error) {
 		var err error
 		if name == "-" {
 			name = "standard input"
-			text, err = readLimited(name, c.Input(ctx))
+			text, err = textfile.ReadAll(name, c.Input(ctx), maxFileBytes)
 		} else {
 			text, err = readFile(name)
 		}
@@ -119,21 +119,9 @@ func Read(ctx context.Context, c *cli.Call, names ...string) (*Set, error) {
 }
 
 func readFile(name string) ([]byte, error) {
-	file, err := os.Open(name)
+	text, err := textfile.ReadFile(name, maxFileBytes)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, cli.WithCode(cli.ExitNotFound, err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	return readLimited(name, file)
-}
-
-func readLimited(name string, r io.Reader) ([]byte, error) {
-	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
-	if len(text) > maxFileBytes {
-		return nil, fmt.Errorf("%s is larger than %s", name, cli.HumanSize(maxFileBytes))
 	}
 	return text, err
 }

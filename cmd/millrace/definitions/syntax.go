@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,9 @@ import (
 )
 
 // This file splits a file into sections and entries. Quotes and comments are those of the broker's configuration.
+
+// maxLineBytes is far more than any value needs, and spares a wrong file the copies that parsing a line makes.
+const maxLineBytes = 8 << 20
 
 // place is a line of a file.
 type place struct {
@@ -77,11 +81,19 @@ type entry struct {
 
 // parseSections reads the text of a file.
 func parseSections(file string, text []byte, found *problems) (sections []*section) {
-	lines := textfile.Lines(textfile.Decode(text))
+	rest := textfile.Decode(text)
 	var current *section
-	for i := 0; i < len(lines); i++ {
-		at := place{file, i + 1}
-		line := strings.TrimSpace(strings.TrimPrefix(lines[i], "\ufeff")) // concatenated files have a byte order mark each
+	for number := 1; len(rest) > 0; number++ {
+		var raw []byte
+		if raw, rest = textfile.CutLine(rest); len(raw) == 0 {
+			continue
+		}
+		at := place{file, number}
+		if len(raw) > maxLineBytes {
+			found.add(at, fmt.Errorf("the line is longer than %d bytes", maxLineBytes))
+			return nil
+		}
+		line := string(bytes.TrimSpace(textfile.TrimBOM(raw))) // concatenated files have a byte order mark each
 		switch {
 		case strings.Contains(line, "\x00"):
 			found.add(at, errors.New("the file has NUL bytes; save it as UTF-8"))
@@ -99,8 +111,11 @@ func parseSections(file string, text []byte, found *problems) (sections []*secti
 		case current == nil:
 			found.add(at, errors.New("expected a section first, such as [topic NAME]"))
 		default:
-			e, extraLines, err := parseEntry(line, lines[i+1:])
-			i += extraLines
+			e, extraLines, err := parseEntry(line, rest)
+			for range extraLines {
+				_, rest = textfile.CutLine(rest)
+			}
+			number += extraLines
 			if err != nil {
 				found.add(at, err)
 				continue
@@ -129,7 +144,7 @@ func (s *section) parseHeader(line string) error {
 }
 
 // parseEntry reads a "key = value" line. A schema's document can continue on extraLines of the following lines.
-func parseEntry(line string, following []string) (e entry, extraLines int, err error) {
+func parseEntry(line string, following []byte) (e entry, extraLines int, err error) {
 	key, text, found := strings.Cut(line, "=")
 	if !found {
 		return e, 0, errors.New(`missing "="; expected "key = value"`)
@@ -158,11 +173,22 @@ func parseEntry(line string, following []string) (e entry, extraLines int, err e
 
 // parseDocument reads JSON that starts in text, and ends on that line or on one of the following. If it is malformed,
 // the rest of the section is skipped, so that it is reported once.
-func parseDocument(text string, following []string) (document string, extraLines int, err error) {
-	for extraLines < len(following) && !startsSection(following[extraLines]) {
-		extraLines++
+func parseDocument(text string, following []byte) (document string, extraLines int, err error) {
+	// Blank lines at the end of the section cannot belong to the document, and are not copied.
+	end := 0
+	for rest := following; len(rest) > 0; extraLines++ {
+		line, after := textfile.CutLine(rest)
+		if startsSection(line) {
+			break
+		}
+		if len(bytes.TrimSpace(line)) > 0 {
+			end = len(following) - len(rest) + len(line)
+		}
+		rest = after
 	}
-	text = strings.Join(append([]string{text}, following[:extraLines]...), "\n")
+	if end > 0 {
+		text += "\n" + textfile.WithLF(following[:end])
+	}
 	document, err = leadingJSON(text)
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		line := 1 + strings.Count(text[:max(syntax.Offset-1, 0)], "\n")
@@ -175,10 +201,10 @@ func parseDocument(text string, following []string) (document string, extraLines
 }
 
 // startsSection tells a header from a line of JSON that begins with an array.
-func startsSection(line string) bool {
+func startsSection(line []byte) bool {
 	var s section
-	line = strings.TrimSpace(line)
-	return strings.HasPrefix(line, "[") && s.parseHeader(line) == nil && kindNamed(s.kind) != nil
+	line = bytes.TrimSpace(line)
+	return bytes.HasPrefix(line, []byte("[")) && s.parseHeader(string(line)) == nil && kindNamed(s.kind) != nil
 }
 
 // leadingJSON returns the JSON value at the start of text. Only a comment may follow on its last line.

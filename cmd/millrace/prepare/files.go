@@ -49,7 +49,7 @@ func (s *fileSet) readText(name string) ([]byte, error) {
 	if text, ok := s.pendingText(name); ok {
 		return text, nil
 	}
-	text, err := os.ReadFile(s.path(name))
+	text, err := textfile.ReadFile(s.path(name), textfile.MaxFileBytes)
 	return textfile.Decode(text), err
 }
 

@@ -7,7 +7,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -60,7 +59,7 @@ type host struct {
 // continues. Operators edit that file by hand, so a syntax error is reported with its line.
 func readPlan(root string) (c cluster, err error) {
 	name := filepath.Join(root, planFile)
-	text, err := os.ReadFile(name)
+	text, err := textfile.ReadFile(name, textfile.MaxFileBytes)
 	if err != nil {
 		return c, fmt.Errorf("name the directory that millrace cluster prepare wrote: %w", err)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 // settingFlag collects the text of one configuration flag for config.Load.
@@ -126,5 +127,5 @@ func readConfigFile(name string) ([]byte, error) {
 	if info.Mode().IsRegular() && info.Size() > config.MaxFileBytes {
 		return nil, fmt.Errorf("%s has %d bytes, at most %d", name, info.Size(), config.MaxFileBytes)
 	}
-	return os.ReadFile(name)
+	return textfile.ReadFile(name, config.MaxFileBytes)
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"os"
 
 	"github.com/millrace-mq/millrace/internal/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -20,7 +19,7 @@ func (g *gateway) certificateToken(file string) (read func() (string, error), er
 		return nil, errors.New("--kafka-certificate-token needs --listen-client-ca")
 	}
 	read = func() (string, error) {
-		text, err := os.ReadFile(file)
+		text, err := textfile.ReadFile(file, textfile.MaxFileBytes)
 		token := textfile.FirstLine(text)
 		if err == nil {
 			err = access.CheckToken(token)

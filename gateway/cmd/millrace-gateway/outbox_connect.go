@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 const (
@@ -78,7 +79,7 @@ func (d databaseConnector) Connect(ctx context.Context) (driver.Conn, error) {
 func (d databaseConnector) config() (*pgx.ConnConfig, error) {
 	text := d.variable
 	if d.file != "" {
-		contents, err := os.ReadFile(d.file)
+		contents, err := textfile.ReadFile(d.file, textfile.MaxFileBytes)
 		if err != nil {
 			return nil, fmt.Errorf("--database-url-file: %w", err)
 		}

@@ -1,0 +1,33 @@
+package textfile
+
+import (
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestReadAllStopsAtItsLimit(t *testing.T) {
+	for _, limit := range []int{0, 1, 4 << 10, 100_000} {
+		text := strings.Repeat("x", limit)
+		got, err := ReadAll("input", iotest.HalfReader(strings.NewReader(text)), limit)
+		require.NoError(t, err)
+		require.Equal(t, text, string(got))
+
+		longer := strings.NewReader(text + "12")
+		_, err = ReadAll("input", longer, limit)
+		require.ErrorContains(t, err, "input is larger than the limit")
+		require.Equal(t, 1, longer.Len())
+	}
+}
+
+func TestCutLineAgreesWithLines(t *testing.T) {
+	rest := []byte("a\r\n\rb\n\nc\rd")
+	for _, want := range Lines(rest) {
+		var line []byte
+		line, rest = CutLine(rest)
+		require.Equal(t, want, string(line))
+	}
+	require.Empty(t, rest)
+}
