@@ -4,13 +4,14 @@ import (
 	"context"
 	"math"
 	"slices"
+	"sort"
 
 	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// maxSharedBytes bounds the records that one request reads into its sharedOutcomes.
+// maxSharedBytes bounds the records that sharedOutcomes keeps, except for the last.
 const maxSharedBytes = 1 << 20
 
 // outcomeRecord is a record that may say how jobs have failed or ended.
@@ -34,69 +35,62 @@ func (r *outcomeRecord) decode(f protocol.Frame) (err error) {
 }
 
 // sharedOutcomes saves the lookups of one request from reading and decoding the same records, since neighboring jobs
-// have their outcomes in the same ranges of the log. It is filled when a second job in a row needs those ranges.
+// have their outcomes in the same ranges of the log.
 type sharedOutcomes struct {
-	ranges  []logindex.Range
-	records []outcomeRecord // those of ranges, if complete
-	bytes   int             // read so far, also for earlier ranges
-
-	complete bool
+	ranges      []logindex.Range
+	first, next uint64          // the indexes [first, next) of ranges have been read
+	records     []outcomeRecord // those among them that can have outcomes
+	bytes       int
 }
 
-// scanOutcomes passes the records in ranges, as far as they lie in within, to endsJob until that returns true.
-func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, within logindex.Range) error {
-	if j.shared == nil || !j.shared.load(ctx, j, ranges) {
-		var record outcomeRecord
-		_, err := j.scan(ctx, ranges, within, func(f protocol.Frame) (bool, error) {
-			if err := record.decode(f); err != nil {
-				return false, err
+// scanOutcomes passes the records in ranges, from the index first on, to endsJob until that returns true.
+func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, first uint64) error {
+	if j.shared != nil {
+		known := j.shared.from(ranges, first)
+		for i := range known {
+			switch ended, err := j.endsJob(&known[i]); {
+			case err != nil:
+				return j.log.At(err)
+			case ended:
+				return nil
 			}
-			return j.endsJob(&record)
-		})
-		return err
-	}
-	for i := range j.shared.records {
-		record := &j.shared.records[i]
-		if index := record.frame.Index(); index < within.First || index > within.Last {
-			continue
 		}
-		switch ended, err := j.endsJob(record); {
-		case err != nil:
-			return j.log.At(err)
-		case ended:
-			return nil
-		}
+		first = j.shared.next
 	}
-	return nil
+	var record outcomeRecord
+	rest := logindex.Range{First: first, Last: math.MaxUint64}
+	_, err := j.scan(ctx, ranges, rest, func(f protocol.Frame) (bool, error) {
+		if err := record.decode(f); err != nil {
+			return false, err
+		}
+		if j.shared != nil {
+			j.shared.add(&record)
+		}
+		return j.endsJob(&record)
+	})
+	return err
 }
 
-// load reports whether s has all records of ranges, after reading them if that is worthwhile.
-func (s *sharedOutcomes) load(ctx context.Context, j *jobSearch, ranges []logindex.Range) bool {
-	if !slices.Equal(s.ranges, ranges) {
-		s.ranges, s.records, s.complete = ranges, nil, false
-		return false
+// from returns the known records of ranges from the index first on. If s covers another part, it starts over.
+func (s *sharedOutcomes) from(ranges []logindex.Range, first uint64) []outcomeRecord {
+	covers := slices.Equal(s.ranges, ranges) && s.first <= first && first <= s.next
+	if !covers {
+		*s = sharedOutcomes{ranges: ranges, first: first, next: first}
 	}
-	if s.complete || s.bytes > maxSharedBytes {
-		return s.complete
-	}
-	tooLarge, err := j.scan(ctx, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, s.add)
-	if err != nil { // a job's own scan reports the error, if that reaches it
-		s.bytes = math.MaxInt
-	}
-	s.complete = !tooLarge && err == nil
-	return s.complete
+	at := sort.Search(len(s.records), func(i int) bool { return s.records[i].frame.Index() >= first })
+	return s.records[at:]
 }
 
-// add keeps a copy of a frame if it can have outcomes, and reports whether too much has been read.
-func (s *sharedOutcomes) add(f protocol.Frame) (tooLarge bool, err error) {
-	if s.bytes += len(f); s.bytes > maxSharedBytes {
-		return true, nil
+// add notes the next record of the ranges, unless s is full.
+func (s *sharedOutcomes) add(r *outcomeRecord) {
+	if s.bytes >= maxSharedBytes {
+		return
 	}
-	switch f.Opcode() {
-	case protocol.ControlSettle, protocol.ControlTxn, protocol.ControlFilter:
-		var record outcomeRecord
-		err = record.decode(slices.Clone(f))
-		s.records = append(s.records, record)
+	s.next = r.frame.Index() + 1
+	if len(r.settled.Items) == 0 && r.frame.Opcode() != protocol.ControlFilter {
+		return
 	}
-	return false, err
+	kept := outcomeRecord{frame: slices.Clone(r.frame), settled: r.settled}
+	kept.settled.Items = slices.Clone(r.settled.Items)
+	s.records, s.bytes = append(s.records, kept), s.bytes+len(r.frame)
 }

@@ -56,7 +56,10 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 	}
 	found, decided := make([]jobwire.Finding, len(m.Jobs)), uint64(0)
 	moves := follower{moves: m.Search}
-	var shared sharedOutcomes
+	var shared *sharedOutcomes
+	if len(m.Jobs) > 1 {
+		shared = new(sharedOutcomes)
+	}
 	frames := x.log.Storage.FrameReader()
 	defer frames.Close()
 	for i, job := range m.Jobs {
@@ -64,7 +67,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 			job = at
 		}
 		j := x.search(queue)
-		j.id, j.shared, j.frames = job.ID, &shared, frames
+		j.id, j.shared, j.frames = job.ID, shared, frames
 		j.Offset, j.Ticket = job.Offset, job.Ticket
 		err := j.run(ctx)
 		if err == nil {
@@ -263,7 +266,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		within.First = max(within.First, lastRun)
 	}
 	within.First = max(within.First, j.notBefore)
-	return j.scanOutcomes(ctx, ranges, within)
+	return j.scanOutcomes(ctx, ranges, within.First)
 }
 
 // readState fills in what the queue has in memory about the job, after ending the job if it has expired. Unless that is
