@@ -35,6 +35,11 @@ def as_input(value: Any, data: object) -> object:
     return _assembled(entries)
 
 
+def has_aliases(kind: type) -> bool:
+    """Reports whether a dataclass is one of Pydantic's, whose constructor may rename its members."""
+    return hasattr(kind, "__pydantic_fields__")
+
+
 def as_arguments(kind: type, members: Mapping[str, object]) -> dict[str, object]:
     """Returns the keywords with which a dataclass's constructor takes the members of those names."""
     fields = _fields_of(kind)

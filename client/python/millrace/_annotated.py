@@ -6,26 +6,30 @@ The data names no class, so a message can only become the types that the worker'
 import contextlib
 import dataclasses
 import functools
+import inspect
 import json
 import sys
 import types
 import typing
 from annotationlib import Format, get_annotations
 from collections import abc
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
-from ._aliases import as_arguments, as_input
+from ._aliases import as_arguments, as_input, has_aliases
 from ._flows import Event, Flow, Step
 from ._types import to_plain_json
 
 type Hint = Any  # an evaluated annotation
+type Converter = Callable[[Any], object]
 
+_CACHE_SIZE = 1024  # types; a program can create any number of them
 _JSON_SCALARS = (str, int, float, bool, type(None))
+_TIMES = (datetime, time)
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _SETS = {set: set, frozenset: frozenset, abc.Set: set, abc.MutableSet: set}
 _DICTS = (dict, frozendict, abc.Mapping, abc.MutableMapping)
@@ -51,7 +55,7 @@ def _parse_decimal(data: object) -> Decimal:
         raise ValueError(f"{data!r:.100} is not a decimal number") from None
 
 
-_PARSERS: Mapping[type, Callable[[Any], object]] = {
+_PARSERS: Mapping[type, Converter] = {
     UUID: lambda data: UUID(_expect(data, str)),
     Decimal: _parse_decimal,
     datetime: _parse_datetime,
@@ -85,8 +89,8 @@ def _is_typed_dict(hint: Hint) -> bool:
     return _is_class(hint, dict) and hasattr(hint, "__required_keys__")
 
 
-def _fields_of(value: Any) -> dict[str, object]:
-    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+def _field_names(kind: type) -> list[str]:
+    return [field.name for field in dataclasses.fields(kind)]
 
 
 def is_json(value: Any) -> bool:
@@ -101,30 +105,44 @@ def is_json(value: Any) -> bool:
 
 def dump(value: Any) -> object:
     """Returns data for the JSON encoder, which refuses whatever is left that has no JSON form."""
-    kind = type(value)  # isinstance would evaluate a lazy object, such as Django's
-    if kind in _JSON_SCALARS or issubclass(kind, Step | Event):
-        return value
+    kind: type = type(value)  # isinstance would evaluate a lazy object, such as Django's
+    return value if kind in _JSON_SCALARS else _dumper(kind)(value)
+
+
+@functools.lru_cache(_CACHE_SIZE)
+def _dumper(kind: type) -> Converter:
+    if issubclass(kind, Step | Event):
+        return _unchanged
     if issubclass(kind, Enum):
-        return dump(value.value)
+        return lambda value: dump(value.value)
     if issubclass(kind, UUID | Decimal):
-        return str(value)
+        return str
     if issubclass(kind, date | time):
-        return value.isoformat()
+        return lambda value: value.isoformat()
     if issubclass(kind, timedelta):
-        return value.total_seconds()
+        return lambda value: value.total_seconds()
     if issubclass(kind, list | tuple):
-        return [dump(item) for item in value]
+        return lambda value: [dump(item) for item in value]
     if issubclass(kind, set | frozenset):
         # Sorted, because a repeated call must have the same message in every process.
-        return sorted(map(dump, value), key=to_plain_json)
+        return lambda value: sorted(map(dump, value), key=to_plain_json)
     if issubclass(kind, dict | frozendict):
-        return {dump(key): dump(item) for key, item in value.items()}
+        return lambda value: {dump(key): dump(item) for key, item in value.items()}
     if is_model(kind):
-        data = value.model_dump(mode="json", by_alias=True, round_trip=True, exclude=_unset_fields(value))
-        return as_input(value, data)
+        return _dump_model
     if dataclasses.is_dataclass(kind):
-        return dump(_fields_of(value))
+        names = _field_names(kind)
+        return lambda value: {name: dump(getattr(value, name)) for name in names}
+    return _unchanged
+
+
+def _unchanged(value: object) -> object:
     return value
+
+
+def _dump_model(value: Any) -> object:
+    data = value.model_dump(mode="json", by_alias=True, round_trip=True, exclude=_unset_fields(value))
+    return as_input(value, data)
 
 
 def _unset_fields(value: Any) -> dict[Any, Any]:
@@ -237,58 +255,162 @@ def load(data: object, hint: Hint) -> object:
 
     Raises TypeError or ValueError, or whatever the constructor of an application's class raises.
     """
+    return _loader(hint)(data)
+
+
+def _loader(hint: Hint) -> Converter:
+    """Interprets an annotation once, and returns the function that loads its values."""
     hint = _unwrapped(hint)
+    try:
+        hash(hint)
+    except TypeError:  # Annotated can have any object
+        return _new_loader(hint)
+    return _shared_loader(hint, repr(hint))
+
+
+@functools.lru_cache(_CACHE_SIZE)
+def _shared_loader(hint: Hint, _text: str) -> Converter:
+    """The text tells A | B from B | A, which are equal but prefer different members."""
+    return _new_loader(hint)
+
+
+def _new_loader(hint: Hint) -> Converter:
+    convert = _converter(hint)
+    if convert is _unchanged or _is_class(hint, Enum):
+        return convert
+    return lambda data: None if data is None else convert(data)  # `due: date = None` is common
+
+
+def _converter(hint: Hint) -> Converter:
     kind, arguments = _kind_of(hint), get_args(hint)
-    if data is None and not _is_class(kind, Enum):  # `due: date = None` is common
-        return None
     if kind is Union:
-        return _load_union(data, arguments)
+        return _union_converter(arguments)
     if kind is Literal:
-        return _load_literal(data, arguments)
+        return functools.partial(_load_literal, arguments)
     if not isinstance(kind, type):
-        return data
+        return _unchanged
     if kind in _PARSERS:
-        return _PARSERS[kind](data)
+        return _PARSERS[kind]
     if issubclass(kind, Enum):
-        return kind(data)
+        return kind
     if is_model(kind):
         # As JSON, because a strict model accepts text for a date only there.
-        return typing.cast(Any, kind).model_validate_json(to_plain_json(data))
+        return lambda data: typing.cast(Any, kind).model_validate_json(to_plain_json(data))
     if dataclasses.is_dataclass(kind):
-        return _load_dataclass(_load_members(_expect(data, dict), hint), kind)
+        return _Dataclass(kind, _Members.of_class(hint)).load
     if _is_typed_dict(kind):
-        return _load_members(_expect(data, dict), hint)
+        return _Members.of_class(hint).load
     if _is_named_tuple(kind):
-        members = zip(typing.cast(Any, kind)._fields, _expect(data, list), strict=True)
-        return kind(**_load_members(dict(members), hint))
-    return _load_collection(data, kind, arguments)
+        members, names = _Members.of_class(hint), typing.cast(Any, kind)._fields
+        return lambda data: kind(**members.load_list(names, data))
+    return _collection_converter(kind, arguments)
 
 
-def _load_collection(data: object, kind: type, arguments: tuple[Hint, ...]) -> object:
+def _collection_converter(kind: type, arguments: tuple[Hint, ...]) -> Converter:
     first, second = (*arguments, Any, Any)[:2]
     if kind in _DICTS:
-        items = {_load_key(key, first): load(item, second) for key, item in _expect(data, dict).items()}
-        return frozendict(items) if kind is frozendict else items
+        return _dict_converter(frozendict if kind is frozendict else dict, first, second)
     if kind is tuple and arguments and second is not Ellipsis:
-        return tuple(load(item, hint) for item, hint in zip(_expect(data, list), arguments, strict=True))
+        members = _Members(dict(enumerate(arguments)))
+        return lambda data: tuple(members.load_list(range(len(arguments)), data).values())
     if kind is tuple or kind in _SETS or kind in _LISTS:
         collect = tuple if kind is tuple else _SETS.get(kind, list)
-        return collect(load(item, first) for item in _expect(data, list))
-    return data
+        item_loader = functools.cache(lambda: _loader(first))  # at first use, because an alias may contain itself
+        return lambda data: collect([item_loader()(item) for item in _expect(data, list)])
+    return _unchanged
 
 
-def _load_key(text: str, hint: Hint) -> object:
+def _dict_converter(collect: Converter, key_hint: Hint, item_hint: Hint) -> Converter:
+    loaders = functools.cache(lambda: (_key_loader(key_hint), _loader(item_hint)))  # an alias may contain itself
+
+    def convert(data: object) -> object:
+        load_key, load_item = loaders()
+        return collect({load_key(key): load_item(item) for key, item in _expect(data, dict).items()})
+
+    return convert
+
+
+def _key_loader(hint: Hint) -> Converter:
     """JSON has turned a key that is a number into text."""
     hint = _unwrapped(hint)
+    load_key = _loader(hint)
     has_numbers = _is_class(hint, Enum) and not any(isinstance(member.value, str) for member in hint)
     if has_numbers or hint in (int, float, bool):
-        return load(json.loads(text), hint)
-    return load(text, hint)
+        return lambda text: load_key(json.loads(text))
+    return load_key
 
 
-def _load_members(data: Mapping[str, object], hint: Hint) -> dict[str, object]:
-    hints, variables = _member_hints(_kind_of(hint)), _variables_of(hint)
-    return {name: load(item, _substituted(hints.get(name, Any), variables)) for name, item in data.items()}
+class _Members:
+    """Loads the members of a class by name, or those of a tuple by index."""
+
+    def __init__(self, hints: Mapping[Any, Hint]) -> None:
+        self._hints = hints
+
+    @staticmethod
+    def of_class(hint: Hint) -> _Members:
+        variables = _variables_of(hint)
+        hints = _member_hints(_kind_of(hint))
+        return _Members({name: _substituted(member, variables) for name, member in hints.items()})
+
+    @functools.cached_property
+    def _loaders(self) -> list[tuple[object, Converter]]:
+        """Are made at first use, because a class may contain itself.
+
+        Tags come first. Otherwise each wrong member of a union would load a whole tree before it fails.
+        """
+        hints = sorted(self._hints.items(), key=lambda member: not _is_tag(member[1]))
+        return [(name, load_member) for name, hint in hints if (load_member := _loader(hint)) is not _unchanged]
+
+    def load(self, data: object) -> dict[Any, object]:
+        members = _expect(data, dict).copy()
+        for name, load_member in self._loaders:
+            if name in members:
+                members[name] = load_member(members[name])
+        return members
+
+    def load_list(self, names: Iterable[object], data: object) -> dict[Any, object]:
+        return self.load(dict(zip(names, _expect(data, list), strict=True)))
+
+
+def _is_tag(hint: Hint) -> bool:
+    kind = _kind_of(_unwrapped(hint))
+    return kind is Literal or _is_class(kind, Enum)
+
+
+class _Dataclass:
+    def __init__(self, kind: type, members: _Members) -> None:
+        self._kind = kind
+        self._members = members
+        self._computed = {field.name for field in dataclasses.fields(kind) if not field.init}
+        self._has_aliases = has_aliases(kind)
+        self._accepted: Collection[str] | None = None  # the names that last fitted the constructor
+
+    def load(self, data: object) -> object:
+        names = _expect(data, dict).keys()
+        if names != self._accepted and not self._has_aliases:
+            self._check_names(set(names))
+        given = self._members.load(data)
+        computed = {name: given.pop(name) for name in self._computed if name in given}
+        value = self._kind(**(as_arguments(self._kind, given) if self._has_aliases else given))
+        for name, item in computed.items():
+            object.__setattr__(value, name, item)  # the class may be frozen
+        return value
+
+    def _check_names(self, names: set[str]) -> None:
+        """Fails as the constructor would, but before the members are loaded. In a union, names can serve as a tag."""
+        if self._signature:
+            try:
+                self._signature.bind(**dict.fromkeys(names - self._computed))
+            except TypeError as error:
+                raise TypeError(f"{self._kind.__name__}: {error}") from None
+        self._accepted = names
+
+    @functools.cached_property
+    def _signature(self) -> inspect.Signature | None:
+        try:
+            return inspect.signature(self._kind, follow_wrapped=False, annotation_format=Format.STRING)
+        except Exception:  # a constructor in C has none, and an annotation can be any expression
+            return None
 
 
 def _variables_of(hint: Hint) -> Mapping[Hint, Hint]:
@@ -304,77 +426,81 @@ def _substituted(hint: Hint, variables: Mapping[Hint, Hint]) -> Hint:
     return hint
 
 
-def _load_dataclass(members: dict[str, object], kind: type) -> object:
-    computed = {field.name for field in dataclasses.fields(kind) if not field.init}
-    given = {name: item for name, item in members.items() if name not in computed}
-    value = kind(**as_arguments(kind, given))
-    for name in computed & members.keys():
-        object.__setattr__(value, name, members[name])  # the class may be frozen
-    return value
-
-
-def _load_literal(data: object, choices: Iterable[object]) -> object:
+def _load_literal(choices: Iterable[object], data: object) -> object:
     for choice in choices:
         if dump(choice) == data:
             return choice
     raise ValueError(f"{data!r:.100} is not one of the literal values")
 
 
-def _load_union(data: object, members: tuple[Hint, ...]) -> object:
+def _union_converter(members: tuple[Hint, ...]) -> Converter:
     """Takes the first member that fits. Members that JSON has come last, because they fit anything."""
-    if type(data) in (int, float, bool) and type(data) in members:
-        return data
-    problems = []
-    for member in sorted(members, key=lambda member: (_unwrapped(member) in _JSON_SCALARS, not is_beyond_json(member))):
-        if member is type(None):
-            continue
-        try:
-            return load(data, member)
-        except (TypeError, ValueError) as error:
-            problems.append(str(error))
-    raise ValueError("; ".join(problems))
+    numbers = [kind for kind in (int, float, bool) if kind in members]
+    ordered = sorted(members, key=lambda member: (_unwrapped(member) in _JSON_SCALARS, not is_beyond_json(member)))
+    loaders = [_loader(member) for member in ordered if member is not type(None)]
+
+    def convert(data: object) -> object:
+        if type(data) in numbers:
+            return data
+        problems = []
+        for load_member in loaders:
+            try:
+                return load_member(data)
+            except (TypeError, ValueError) as error:
+                problems.append(str(error))
+        raise ValueError("; ".join(problems))
+
+    return _unchanged if loaders[0] is _unchanged else convert
 
 
-def difference(sent: object, received: object) -> str | None:
-    """Describes the first change of type or value, if there is one. It never quotes a value, which may be secret."""
-    for before, after in _pairs(sent, received):
-        kind = type(before)
-        if kind is not type(after):
-            return f"{kind.__name__} would arrive as {type(after).__name__}"
+class Changes:
+    """How a restored value differs from the one that was sent."""
+
+    def __init__(self, sent: object, received: object) -> None:
+        self.first: str | None = None  # a change of type or value; it never quotes a value, which may be secret
+        self.loses_zone = False  # one whose offset varies; the offset alone describes any other, such as UTC
+        self._compare([sent], [received])
+
+    def _compare(self, sent: Sequence[object], received: Sequence[object]) -> None:
+        if len(sent) != len(received):
+            self.first = f"{type(sent).__name__} would arrive with another value"
+            return
+        for before, after in zip(sent, received, strict=True):
+            kind: type = type(before)
+            if type(before) is not type(after):
+                self.first = f"{kind.__name__} would arrive as {type(after).__name__}"
+            elif kind not in _JSON_SCALARS and (split := _splitter(kind)):
+                self._compare(split(before), split(after))
+            elif not (self._same_time(before, after) if issubclass(kind, _TIMES) else before == after):
+                self.first = f"{kind.__name__} would arrive with another value"
+            if self.first:
+                return
+
+    def _same_time(self, before: object, after: object) -> bool:
+        self.loses_zone |= _has_varying_zone(before) and not _has_varying_zone(after)
         # A time in a repeated hour equals none in another zone, not even the same instant with a fixed offset.
-        is_equal = dump(before) == dump(after) if issubclass(kind, datetime) else before == after
-        if not is_equal:
-            return f"{kind.__name__} would arrive with another value"
-    return None
-
-
-def loses_zone(sent: object, received: object) -> bool:
-    """Reports whether a time has lost a zone whose offset varies. The offset alone describes any other, such as UTC."""
-    return any(_has_varying_zone(before) and not _has_varying_zone(after) for before, after in _pairs(sent, received))
+        return dump(before) == dump(after) if isinstance(before, datetime) else before == after
 
 
 def _has_varying_zone(value: object) -> bool:
-    return isinstance(value, datetime | time) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
+    return isinstance(value, _TIMES) and value.tzinfo is not None and value.tzinfo.utcoffset(None) is None
 
 
-def _pairs(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
-    """Yields the innermost parts of two values that correspond to each other."""
-    kind = type(sent)
-    if kind is not type(received):
-        yield sent, received
-    elif is_model(kind):
-        yield from _pairs(dict(sent), dict(received))
-    elif dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
-        yield from _pairs(_fields_of(sent), _fields_of(received))
-    elif issubclass(kind, dict | frozendict):
-        yield from _pairs([*sent.items()], [*received.items()])
-    elif issubclass(kind, set | frozenset):
-        yield from _pairs(sorted(sent, key=_as_text), sorted(received, key=_as_text))
-    elif issubclass(kind, list | tuple) and len(sent) == len(received):
-        for before, after in zip(sent, received, strict=True):
-            yield from _pairs(before, after)
-    else:
-        yield sent, received
+@functools.lru_cache(_CACHE_SIZE)
+def _splitter(kind: type) -> Callable[[Any], Sequence[object]] | None:
+    """Returns a function that lists the parts of a value in a fixed order, if values of this type have parts."""
+    if is_model(kind):
+        return lambda value: [*dict(value).items()]
+    if dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
+        names = _field_names(kind)
+        return lambda value: [getattr(value, name) for name in names]
+    if issubclass(kind, dict | frozendict):
+        return lambda value: [*value.items()]
+    if issubclass(kind, set | frozenset):
+        return lambda value: sorted(value, key=_as_text)
+    if issubclass(kind, list | tuple):
+        return lambda value: value
+    return None
 
 
 def _as_text(value: object) -> str:

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from ._annotated import (
+    Changes,
     Hint,
-    difference,
     dump,
     evaluate,
     has_tuples_or_keys,
@@ -18,7 +18,6 @@ from ._annotated import (
     is_json,
     is_model,
     load,
-    loses_zone,
 )
 from ._outcome import message_of
 from ._queues import ResultUnavailable, TaskCall
@@ -146,13 +145,13 @@ class TaskTypes:
             raise TypeError(f"{self._label(place)} has no JSON form: {error}") from None
         advice = "annotate it with its exact type, imported at run time"
         try:
-            restored = _restore(data, hint)
-            change = difference(value, restored)
+            changes = Changes(value, _restore(data, hint))
+            change = changes.first
         except (TypeError, ValueError, OverflowError) as error:
             change = f"{type(value).__name__} does not fit the annotation ({message_of(error)})"
             if is_model(hint) and type(value) is hint:
                 advice = "the model must accept the JSON that is written for it"
-        if change is None and self._strict and loses_zone(value, restored):
+        if change is None and self._strict and changes.loses_zone:
             raise TypeError(
                 f"{self._label(place)}: a time would arrive without its time zone; convert a datetime with "
                 "astimezone(UTC), and send the zone's name as another value if it is needed"

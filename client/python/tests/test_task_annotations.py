@@ -2,13 +2,16 @@
 
 import enum
 import functools
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import date, timedelta
-from typing import TYPE_CHECKING, TypedDict
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypedDict, get_origin
+from unittest import mock
 from uuid import UUID
 
 import pytest
 
+from millrace import _annotated
 from millrace._queues import TaskCall
 from millrace._task_types import TaskTypes
 
@@ -101,3 +104,75 @@ def test_a_string_may_name_a_type_parameter() -> None:
     def function[T](value: "tuple[Box[UUID], T]") -> None: ...  # noqa: UP037
 
     assert delivered(TaskTypes("f", function), (Box(ID, DAY), 1)) == (Box(ID, DAY), 1)
+
+
+@dataclass
+class Leaf:
+    id: UUID
+
+
+@dataclass
+class And:
+    parts: list[Query]
+    kind: Literal["and"] = "and"
+
+
+@dataclass
+class Or:
+    parts: list[Query]
+    kind: Literal["or"] = "or"
+
+
+@dataclass
+class AtLeast:
+    parts: list[Query]
+    count: int
+
+
+type Query = And | Or | AtLeast | Leaf
+
+
+@pytest.mark.parametrize("node", [Or, functools.partial(AtLeast, count=1)])
+def test_a_tree_in_a_union_is_loaded_once(node: Any) -> None:
+    def function(query: Query) -> None: ...
+
+    query: Query = Leaf(ID)
+    for _ in range(8):
+        query = node([query])
+    types = TaskTypes("f", function)
+    call = types.call([query], {})
+    with mock.patch.object(_annotated, "UUID", wraps=UUID) as parse:
+        assert types.arguments(call) == ([query], {})
+    assert parse.call_count == 1
+
+
+def test_annotations_are_not_interpreted_for_each_value() -> None:
+    def function(leaves: list[Leaf | None]) -> None: ...
+
+    def interpretations(count: int) -> int:
+        with (
+            mock.patch.object(_annotated, "get_origin", wraps=get_origin) as origins,
+            mock.patch("dataclasses.fields", wraps=fields) as field_lists,
+        ):
+            delivered(types, [Leaf(ID)] * count)
+        return origins.call_count + field_lists.call_count
+
+    types = TaskTypes("f", function)
+    interpretations(1)
+    assert interpretations(100) == interpretations(1)
+
+
+def test_equal_unions_keep_their_own_order() -> None:
+    def function(numbers: list[Decimal | UUID], ids: list[UUID | Decimal]) -> None: ...
+
+    digits = "0" * 31 + "7"
+    arrived, _ = TaskTypes("f", function).arguments(TaskCall("f", [[digits], [digits]], {}, {}))
+    assert arrived == [[Decimal(7)], [ID]]
+
+
+def test_an_annotation_need_not_be_hashable() -> None:
+    type Marked = list[Annotated[UUID, []]]
+
+    def function(ids: Marked) -> None: ...
+
+    assert delivered(TaskTypes("f", function), [ID]) == [ID]
