@@ -24,12 +24,13 @@ from ._outcome import RELEASE, Outcome, label, raised, returned
 from ._runner import GRACE, LocalRunner, Run
 from ._threads import Callback, log, spawn
 from ._types import ATTEMPTS_HEADER, MAX_ATTEMPTS, Fields, Job, _Event
-from ._worker import TICK, Options, Worker, _Lease
+from ._worker import TICK, Options, Worker, _Entry, _Lease, _Outbox
 
 MAX_SIZE = 1000
 MAX_SLOTS = 100_000  # the largest consumer_in_flight
 MAX_BYTES = 16 << 20  # of messages, at which a set takes no more
 RETRY_WAIT = 0.001  # seconds; a set of retries comes from one response, so its jobs have all arrived already
+REFILL_WAIT = 1.0  # seconds, at most, for which a set that is due waits for the answer to a settlement
 
 SetHandler = Callable[[list[Job]], Sequence[object] | Awaitable[Sequence[object] | None] | None]
 """A plain or async function. It returns nothing, or a list with the result or the exception of each job."""
@@ -189,6 +190,7 @@ def _outcome_of_result(job: Job, result: object) -> Outcome:
 class _Set:
     key: _Key
     due: float  # when it starts without being full
+    held_until: float | None = None  # see _ready_at
     leases: list[_Lease] = field(default_factory=list)
     size_bytes: int = 0
     run: _SetRun | None = None  # once it has started
@@ -219,6 +221,7 @@ class SetWorker(Worker):
         self._waiting: collections.deque[_Set] = collections.deque()  # all that have not started, oldest first
         self._started: set[_Set] = set()
         self._set_of: dict[_Lease, _Set] = {}
+        self._refilling: set[_Lease] = set()  # the first try of their settlements, which brings jobs, is unanswered
         self._settings_checked = False
 
     def start(self, on_end: Callback) -> None:
@@ -235,6 +238,17 @@ class SetWorker(Worker):
             self._settings_checked = True
             self._part_readers.submit(self._warn_of_settings)
         super()._accept(answer, sent_at)
+
+    def _mark_decided(self, lease: _Lease) -> None:
+        super()._mark_decided(lease)
+        self._refilling.add(lease)
+
+    def _send_batch(self, outbox: _Outbox, batch: list[_Entry]) -> None:
+        super()._send_batch(outbox, batch)
+        if outbox is self._settlements:
+            with self._lock:
+                self._refilling.difference_update(entry.lease for entry in batch)
+                self._sets_changed.notify()
 
     def _warn_of_settings(self) -> None:
         try:
@@ -292,11 +306,20 @@ class SetWorker(Worker):
         if running >= self._options.concurrency:
             return TICK  # one of them may turn out to hang
         for waiting in self._waiting:
-            if waiting.due <= now:
+            if self._ready_at(waiting, now) <= now:
                 self._waiting.remove(waiting)
                 self._start_set(waiting, now)
                 return 0
-        return min(threading.TIMEOUT_MAX, *(waiting.due - now for waiting in self._waiting))
+        return min(threading.TIMEOUT_MAX, *(self._ready_at(waiting, now) - now for waiting in self._waiting))
+
+    def _ready_at(self, waiting: _Set, now: float) -> float:
+        """A set with room waits for the jobs that take over free slots, or under a backlog it would never fill."""
+        takes_new_jobs = waiting is self._open.get(None)
+        if now < waiting.due or not (takes_new_jobs and self._refilling):
+            return waiting.due
+        if waiting.held_until is None:
+            waiting.held_until = now + REFILL_WAIT
+        return waiting.held_until
 
     def _start_set(self, due: _Set, now: float) -> None:
         self._seal(due)

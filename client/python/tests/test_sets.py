@@ -10,8 +10,12 @@ import unittest
 from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
+from unittest import mock
+
+from proxy import Gate, Proxy
 
 from millrace import AsyncClient, Client, Dead, Hook, Job, Release
+from millrace._sets import SetWorker
 
 span: contextvars.ContextVar[str | None] = contextvars.ContextVar("span", default=None)
 
@@ -138,3 +142,46 @@ class Sets(unittest.TestCase):
         self.client.work_many(self.topic, "q", lambda _: None, stop=self.stop)
         self.assertIn("queue q has max_attempts=1, so one exception dead-letters a whole set", lines)
         self.assertIn("queue q has max_in_flight=1, so sets of 100 jobs may not fill", lines)
+
+
+class Backlog(unittest.TestCase):
+    def setUp(self) -> None:
+        self.proxy = self.enterContext(Proxy())
+        self.client = self.enterContext(Client(self.proxy.url))
+        self.gate = Gate()
+
+    def sizes(self) -> list[int]:
+        """One job arrives alone, and thirty more while it runs."""
+        topic, stop = self._testMethodName, threading.Event()
+        sizes: list[int] = []
+        joined, join = threading.Semaphore(0), SetWorker._run
+
+        def count(*arguments: Any) -> None:
+            join(*arguments)
+            joined.release()
+
+        def handler(jobs: list[Job]) -> None:
+            if sizes:
+                self.gate.open.set()
+            else:
+                self.client.publish_many(topic, range(30))
+                for _ in range(10):
+                    joined.acquire()
+            sizes.append(len(jobs))
+            if sum(sizes) == 31:
+                stop.set()
+
+        self.client.ensure_topic(topic, partitions=1)
+        self.client.publish(topic, "alone")
+        with mock.patch.object(SetWorker, "_run", count):
+            self.client.work_many(topic, "q", handler, size=10, wait=0, stop=stop)
+        return sizes
+
+    def test_sets_become_full_again(self) -> None:
+        with mock.patch("millrace._sets.REFILL_WAIT", 3600):
+            self.assertEqual(self.sizes(), [1, 10, 10, 10])
+
+    def test_an_unanswered_settlement_does_not_stop_the_next_set(self) -> None:
+        self.proxy.faults["settle"] = [self.gate]
+        with mock.patch("millrace._sets.REFILL_WAIT", 0.01):
+            self.assertEqual(self.sizes()[:2], [1, 9])

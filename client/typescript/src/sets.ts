@@ -34,6 +34,10 @@ const MAX_SLOTS = 100_000;
 const MAX_BYTES = 16 << 20;
 /** A set of retries comes from one response, so its jobs have all arrived already. */
 const RETRY_WAIT_MS = 1;
+/** How long, at most, a set that is due waits for the answer to a settlement. */
+const REFILL_WAIT_MS = 1000;
+/** The key of the set that takes first deliveries. */
+const FIRST = 'first';
 const ATTEMPTS_HEADER = 'x-max-attempts';
 
 interface Member {
@@ -49,6 +53,8 @@ interface JobSet {
   members: Member[];
   bytes: number;
   timer?: NodeJS.Timeout;
+  /** Set once it has been due while free slots were being filled. */
+  hold?: 'waiting' | 'over';
 }
 
 type Outcome = PromiseSettledResult<unknown>;
@@ -95,6 +101,8 @@ export class Collector {
   readonly slots: number;
   /** Is told how many handlers hang, whenever one more does. */
   onHung?: (count: number) => void;
+  /** Whether a settlement is about to bring jobs for free slots. The worker calls `refilled` when that may have ended. */
+  isRefilling?: () => boolean;
   readonly #size: number;
   readonly #waitMs: number;
   readonly #concurrency: number;
@@ -123,6 +131,10 @@ export class Collector {
     if (this.#stopped || !lease.held) return Promise.reject(new Release());
     lease.waitForSet();
     return new Promise((resolve, reject) => this.#add({ job, lease, resolve, reject }));
+  }
+
+  refilled(): void {
+    if (this.#open.get(FIRST)?.hold === 'waiting') this.#startSoon();
   }
 
   /** Releases the sets that have not started. */
@@ -169,7 +181,7 @@ export class Collector {
       return;
     }
     const isRetry = job.attempt > 1;
-    const key = isRetry ? `${lease.response}#${job.attempt}` : 'first';
+    const key = isRetry ? `${lease.response}#${job.attempt}` : FIRST;
     const set = this.#open.get(key) ?? this.#openSet(key, isRetry ? Math.min(this.#waitMs, RETRY_WAIT_MS) : this.#waitMs);
     set.members.push(member);
     set.bytes += sizeOf(job);
@@ -200,11 +212,25 @@ export class Collector {
     setImmediate(() => {
       for (const set of this.#due) {
         if (this.#running >= this.#concurrency) return;
+        if (this.#holdsBack(set)) continue;
         this.#due.delete(set);
         this.#seal(set);
         void this.#scope.runInAsyncScope(() => this.#run(set));
       }
     });
+  }
+
+  /** A set with room waits for the jobs that take over free slots, or under a backlog it would never fill. */
+  #holdsBack(set: JobSet): boolean {
+    if (set !== this.#open.get(FIRST) || set.hold === 'over' || !this.isRefilling?.()) return false;
+    if (!set.hold) {
+      set.hold = 'waiting';
+      set.timer = setTimeout(() => {
+        set.hold = 'over';
+        this.#startSoon();
+      }, REFILL_WAIT_MS);
+    }
+    return true;
   }
 
   async #run(set: JobSet): Promise<void> {

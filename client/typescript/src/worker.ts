@@ -71,6 +71,8 @@ export class Worker {
   readonly #abandoned = new Set<Lease>();
   /** Slots for which a request is under way. */
   #reserved = 0;
+  /** Those of them that a settlement has asked for. */
+  #refills = 0;
   /** What a receive says about the queue. */
   #setup: Pick<WorkOptions, 'create' | 'match' | 'revision'>;
   #receiving = false;
@@ -110,6 +112,7 @@ export class Worker {
     } else {
       this.#collector = handler;
       handler.onHung = count => this.#checkHung(count);
+      handler.isRefilling = () => this.#settler.queued || this.#refills > 0;
       jobHandler = (job, lease) => withHook(() => handler.join(job, lease))(job);
     }
     this.#context = {
@@ -184,6 +187,7 @@ export class Worker {
       this.#scheduled = false;
       while (this.#settler.canSend) void this.#settle(this.#settler.canReceive ? this.#freeSlots() : 0);
       if (!this.#receiving && !this.#settler.queued && this.#freeSlots() > 0) void this.#receive(this.#freeSlots());
+      this.#collector?.refilled();
       if (this.#drain && !this.#receiving && this.#running.size === 0 && this.#settler.idle) this.#onDrained?.();
     });
   }
@@ -198,9 +202,11 @@ export class Worker {
   async #settle(max: number): Promise<void> {
     const askedAt = performance.now();
     this.#reserved += max;
+    this.#refills += max;
     const received = await this.#settler.send(max, this.#name);
     if (received) this.#start(received, askedAt);
     this.#reserved -= max;
+    this.#refills -= max;
     this.#wake();
   }
 

@@ -1,7 +1,7 @@
 // What only TypeScript's workMany has. The behavior suite has the rules that all clients share.
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { once } from 'node:events';
+import { EventEmitter, once } from 'node:events';
 import { test } from 'node:test';
 
 import { Client, Dead, type SetHandler } from 'millrace-client';
@@ -83,4 +83,43 @@ await test('workMany refuses invalid options, and warns of settings that work ag
     'millrace: queue q has max_attempts=1, so one error dead-letters a whole set',
     'millrace: queue q has max_in_flight=2, so sets of 100 jobs may not fill',
   ]);
+});
+
+/** One job arrives alone, and thirty more while it runs. Settlements can be held until the second set starts. */
+async function sizesUnderBacklog(topic: string, holdSettlements: boolean): Promise<number[]> {
+  const events = new EventEmitter();
+  const [slotsFull, secondSet] = [once(events, 'slotsFull'), once(events, 'secondSet')];
+  let arrived = 0;
+  const worker = new Client({
+    token: process.env.MILLRACE_TOKEN,
+    fetch: async (url, init) => {
+      if (holdSettlements && (url as URL).pathname.endsWith('/settle')) await secondSet;
+      return fetch(url, init);
+    },
+    hook: {
+      job: (_, next) => {
+        if (++arrived === 10) setTimeout(() => events.emit('slotsFull'), 10); // after the timer of their set
+        return next();
+      },
+    },
+  });
+  await client.ensureTopic(topic, { partitions: 1 });
+  await client.publish(topic, 'alone');
+  const sizes: number[] = [];
+  const stop = new AbortController();
+  await worker.workMany(topic, 'q', async jobs => {
+    if (sizes.length > 0) events.emit('secondSet');
+    else await Promise.all([client.publishMany(topic, Array.from({ length: 30 }, (_, value) => ({ value }))), slotsFull]);
+    sizes.push(jobs.length);
+    if (sizes.reduce((sum, size) => sum + size) === 31) stop.abort();
+  }, { size: 10, waitMs: 0, signal: stop.signal });
+  return sizes;
+}
+
+await test('under a backlog, sets become full again', async () => {
+  assert.deepEqual(await sizesUnderBacklog('sets-backlog', false), [1, 10, 10, 10]);
+});
+
+await test('an unanswered settlement does not stop the next set', async () => {
+  assert.deepEqual((await sizesUnderBacklog('sets-unanswered', true)).slice(0, 2), [1, 9]);
 });
