@@ -19,12 +19,12 @@ from ._errors import not_sent
 from ._hook import Hook, publishing
 from ._pool import Pool, Processes
 from ._positions import Position
-from ._publisher import Call, outgoing
+from ._publisher import Call, Many
 from ._runner import Handler, LocalRunner
 from ._sets import SetHandler, SetOptions, SetWorker
 from ._signals import stop_on_signal
 from ._threads import Callback, Mailbox
-from ._types import ID, Key, Outgoing, Page, Priority, Published, Status
+from ._types import ID, PAGE_LIMIT, Key, Outgoing, Page, Priority, Published, Status
 from ._waiter import JobName, OnProgress, Wait
 from ._worker import NewWorker, Options, Worker
 
@@ -123,18 +123,26 @@ class AsyncClient:
         self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None
     ) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        with publishing(self._client._hook, topic, outgoing(values, ids)) as messages:
-            return (await self._publish(Call.of_many(topic, messages))).many()
+        with Many.of(self._client._hook, topic, values, ids) as many:
+            for call in many.calls():
+                await self._publish(call)
+            return many.published()
 
     async def read(
-        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = 100, wait: Duration = 0
+        self,
+        topic: str,
+        *,
+        cursor: str | None = None,
+        start: Position = "start",
+        limit: int = PAGE_LIMIT,
+        wait: Duration = 0,
     ) -> Page:
         """Returns the messages after `cursor`, or without one, from `start`."""
         read = functools.partial(self._client.read, topic, cursor=cursor, start=start, limit=limit, wait=wait)
         return await self._call(read, waits=seconds(wait) > 0)
 
     async def follow(
-        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = 100
+        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = PAGE_LIMIT
     ) -> AsyncGenerator[Page]:
         """Yields pages of messages as they arrive, and outlasts outages."""
         pages = self._client.follow(topic, cursor=cursor, start=start, limit=limit)

@@ -1,5 +1,6 @@
 """One attempt to publish several messages, each with its own outcome."""
 
+from binascii import b2a_base64
 from collections.abc import Sequence
 
 from ._durations import Duration, encode_duration, encode_ttl, milliseconds
@@ -12,11 +13,11 @@ from ._types import (
     Fields,
     Outgoing,
     Published,
-    encode,
     encode_headers,
-    encode_key,
+    key_bytes,
     present,
     to_ascii_json,
+    to_bytes,
 )
 
 Result = Published | MillraceError
@@ -37,43 +38,38 @@ def checked_attempts(max_attempts: int | None) -> int | None:
     return max_attempts
 
 
-class Line:
-    """An encoded message."""
-
-    __slots__ = ("content", "has_id", "options")
-
-    def __init__(self, m: Outgoing) -> None:
-        # Joining strings takes a third of the time that encoding a dictionary does.
-        self.content = f'"value_base64":"{encode(m.value)}"'
-        self.has_id = m.id is not None and m.id != ""
-        if m.key is not None:
-            self.content += f',"key_base64":"{encode_key(m.key)}"'
-        if m.id is not None:
-            self.content += ',"id":' + to_ascii_json(m.id)
-        headers = m.headers
-        if m.job_timeout is not None:
-            headers = {**(headers or {}), **timeout_header(m.job_timeout)}
-        if headers:
-            self.content += ',"headers":' + to_ascii_json(encode_headers(headers))
-        self.options: Fields | None = None
-        if m.delay is not None or m.ttl is not None or m.priority or m.max_attempts is not None:
-            options = {
-                "delay": encode_duration(m.delay),
-                "ttl": encode_ttl(m.ttl),
-                "priority": str(m.priority) if m.priority else None,
-                "max_attempts": checked_attempts(m.max_attempts),
-            }
-            self.options = present(options)
-
-    def json(self) -> str:
-        if self.options:
-            return f"{{{self.content},{to_ascii_json(self.options)[1:]}\n"
-        return f"{{{self.content}}}\n"
+def encode_line(m: Outgoing, more: Fields | None = None) -> bytes:
+    """Returns a message as a line of JSON. `more` has fields that are no options of `publish`."""
+    # Joining bytes takes a third of the time that encoding a dictionary does.
+    line = b'{"value_base64":"' + b2a_base64(to_bytes(m.value), newline=False)
+    if m.key is not None:
+        line += b'","key_base64":"' + b2a_base64(key_bytes(m.key), newline=False)
+    line += b'"'
+    if m.id is not None:
+        line += b',"id":' + to_ascii_json(m.id).encode()
+    headers = m.headers
+    if m.job_timeout is not None:
+        headers = {**(headers or {}), **timeout_header(m.job_timeout)}
+    if headers:
+        line += b',"headers":' + to_ascii_json(encode_headers(headers)).encode()
+    has_options = more or m.delay is not None or m.ttl is not None or m.priority or m.max_attempts is not None
+    if has_options and (options := present(_options_of(m) | dict(more or {}))):
+        line += b"," + to_ascii_json(options)[1:-1].encode()
+    return line + b"}\n"
 
 
-def send_batch(transport: Transport, topic: str, lines: Sequence[Line], handler: str = "") -> list[Result]:
+def _options_of(m: Outgoing) -> dict[str, object]:
+    return {
+        "delay": encode_duration(m.delay),
+        "ttl": encode_ttl(m.ttl),
+        "priority": str(m.priority) if m.priority else None,
+        "max_attempts": checked_attempts(m.max_attempts),
+    }
+
+
+def send_batch(transport: Transport, topic: str, lines: Sequence[bytes], handler: str = "") -> list[Result]:
     """`handler` is the topic, if its own handlers publish the lines."""
-    body = "".join([line.json() for line in lines]).encode()
+    body = b"".join(lines)
     request = Request("POST", topic_path(topic, "batch"), body, None, JSON_LINES, handler=handler)
     node = transport.node
     try:

@@ -24,7 +24,7 @@ from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, parse, topic_path
 from ._pool import Pool, Processes
 from ._positions import Position, encode_position
-from ._publisher import Call, Publisher, outgoing
+from ._publisher import Call, Many, Publisher
 from ._rewind import Rewound, WithdrawnRewind, decode_rewound
 from ._runner import Handler, LocalRunner
 from ._sets import SetHandler, SetOptions, SetWorker
@@ -33,14 +33,15 @@ from ._signals import stop_on_signal
 from ._threads import Threads, log
 from ._types import (
     ID,
+    PAGE_LIMIT,
     Fields,
     Key,
-    Message,
     Outgoing,
     Page,
     Priority,
     Published,
     Status,
+    decode_page,
     encode,
     encode_headers,
     encode_key,
@@ -133,8 +134,10 @@ class Client:
 
     def publish_many(self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        with publishing(self._hook, topic, outgoing(values, ids)) as messages:
-            return self._session().publisher.run(Call.of_many(topic, messages)).many()
+        with Many.of(self._hook, topic, values, ids) as many:
+            for call in many.calls():
+                self._session().publisher.run(call)
+            return many.published()
 
     def ensure_topic(
         self, /, topic: str, *, revision: int | None = None, complete: bool = False, **settings: Duration | int | bool
@@ -318,7 +321,13 @@ class Client:
         return _admin.delete_schedule(self._session().http, topic, name, revision)
 
     def read(
-        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = 100, wait: Duration = 0
+        self,
+        topic: str,
+        *,
+        cursor: str | None = None,
+        start: Position = "start",
+        limit: int = PAGE_LIMIT,
+        wait: Duration = 0,
     ) -> Page:
         """Returns the messages after `cursor`, or without one, from `start`."""
         query = {
@@ -330,13 +339,13 @@ class Client:
         request = Request("GET", topic_path(topic, "messages"), query=query, wait=max(0, seconds(wait)))
         r = self._session().http.send(request)
         return Page(
-            [Message._decode(json.loads(line)) for line in r.body.splitlines()],
+            decode_page(r.body),
             r.headers[b"millrace-cursor"].decode(),
             r.headers.get(b"millrace-more") == b"true",
         )
 
     def follow(
-        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = 100
+        self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = PAGE_LIMIT
     ) -> Iterator[Page]:
         """Yields pages of messages as they arrive, and outlasts outages."""
         while True:

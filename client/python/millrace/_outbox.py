@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple, get_args
 
-from ._batch import Line, timeout_header
+from ._batch import encode_line, timeout_header
 from ._durations import Duration, milliseconds, seconds
 from ._hook import Hook, publishing
 from ._http import backoff
@@ -92,15 +92,16 @@ def _encode(message: Outgoing) -> str:
     _check_sizes(message, id)
     if message.priority and message.priority not in get_args(Priority):
         raise ValueError(f"priority must be one of {', '.join(get_args(Priority))}")
-    line = Line(replace(message, id=None, delay=None))
+    timing = {}
     if message.delay is not None and (delay := milliseconds(message.delay)):
         if delay > milliseconds(MAX_DELAY):
             raise ValueError(f"delay must be at most {MAX_DELAY.days} days")
         due = datetime.now(UTC) + timedelta(milliseconds=delay)  # so that the wait in the table is part of the delay
-        line.options = {**(line.options or {}), "at": due.isoformat()}
+        timing["at"] = due.isoformat()
+    line = encode_line(replace(message, id=None, delay=None), timing).decode()
     # The ID comes first, where the index of Django's migration expects it.
     # The space tells the relay that the row is not from Go, and so is in the database's encoding.
-    return '{"id": ' + to_ascii_json(id) + "," + line.json().removeprefix("{").rstrip()
+    return '{"id": ' + to_ascii_json(id) + "," + line.removeprefix("{").rstrip()
 
 
 class Polling:

@@ -6,13 +6,13 @@ import traceback
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple
 
-from ._batch import Line
+from ._batch import encode_line
 from ._durations import encode_duration
 from ._emitting import FULL_TOPIC_DELAY, full_topic_refusal
 from ._errors import LIMIT_PREFIX, Dead, Release, RetryIn, Snooze, without_detail
 from ._flows import Batch, Emit, Flow, Step, refuse_steps_in
 from ._threads import log
-from ._types import Job, cut, present, to_bytes, to_plain_json
+from ._types import Job, cut, to_bytes, to_plain_json
 
 # In bytes.
 MAX_RESULT = 1 << 20
@@ -107,10 +107,7 @@ def _encode_flow(job: Job, flow: Flow[object]) -> str:
 def _encode_step(job: Job, step: Step[object]) -> str:
     if step._prepare:
         step._prepare(job)
-    line = Line(step)
-    if step.topic is not None or step.queue is not None:
-        line.options = {**(line.options or {}), **present({"topic": step.topic, "queue": step.queue})}
-    return line.json()
+    return encode_line(step, {"topic": step.topic, "queue": step.queue}).decode()
 
 
 def raised(job: Job, error: BaseException) -> Outcome:

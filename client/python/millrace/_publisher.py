@@ -5,14 +5,16 @@ The topic's own handlers have a request of their own, because a full topic accep
 """
 
 import collections
+import contextlib
 import copy
+import itertools
 import math
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, MappingView, MutableSequence, MutableSet, Sized
 from dataclasses import replace
 
-from ._batch import Line, Result, send_batch
+from ._batch import Result, encode_line, send_batch
 from ._durations import seconds
 from ._emitting import handled_topic
 from ._errors import (
@@ -24,36 +26,50 @@ from ._errors import (
     still_unknown,
     unknown_outcome,
 )
+from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, backoff, parse, time_left, time_limit, topic_path
 from ._threads import Callback, Threads, log
 from ._types import ID, Outgoing, Published
 
 MAX_LINES = 2000
-MAX_BYTES = 800 << 10  # with the options of each line, still below the 1 MiB that nginx allows by default
+MAX_BYTES = 800 << 10  # below the 1 MiB that nginx allows by default
+# How much of a publish_many is encoded at a time.
+PART_LINES = 10_000
+PART_BYTES = 8 << 20
+NO_ID = (None, "")
 NOT_TRIED = not_sent("earlier messages used up the timeout")
 
 
-def outgoing(values: Iterable[object], ids: Iterable[ID] | None) -> list[Outgoing]:
+def _outgoing(values: Iterable[object], ids: Iterable[ID] | None) -> Iterator[Outgoing]:
     if isinstance(values, str | bytes | bytearray | Mapping):
         raise TypeError(f"publish_many takes a list of values, not a {type(values).__name__}")
     if ids is None:
-        return [v if isinstance(v, Outgoing) else Outgoing(v) for v in values]
-    pairs = zip(values, ids, strict=True)
-    return [replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs]
+        return (v if isinstance(v, Outgoing) else Outgoing(v) for v in _snapshot(values))
+    if isinstance(values, Sized) and isinstance(ids, Sized) and len(values) != len(ids):
+        raise ValueError(f"publish_many got {len(ids)} ids for {len(values)} values")
+    pairs = zip(_snapshot(values), _snapshot(ids), strict=True)
+    return (replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs)
+
+
+def _snapshot[T](items: Iterable[T]) -> Iterable[T]:
+    """Another task or thread may change a container while its first items are being sent."""
+    return tuple(items) if isinstance(items, MutableSequence | MutableSet | MappingView) else items
 
 
 class Call:
-    """The messages of one publish or publish_many, by index."""
+    """The message of one publish, or a part of those of a publish_many, by index."""
 
-    def __init__(self, topic: str, lines: dict[int, Line], results: list[Result]) -> None:
+    def __init__(self, topic: str, lines: list[bytes], with_id: Container[int]) -> None:
         topic_path(topic, "batch")  # a name that cannot be encoded fails here, in the caller
         self.topic = topic
         self.emitted = handled_topic.get() == topic
         self.key = (topic, self.emitted)  # calls with the same key are joined
         self.lines = lines
-        self.results = results  # of the latest attempts
-        self.unsent = list(reversed(lines))  # the next one is last
+        self.with_id = with_id
+        self.results: list[Result] = [NOT_TRIED] * len(lines)  # of the latest attempts
+        self.unsent = list(reversed(range(len(lines))))  # the next one is last
         self.unknown: dict[int, tuple[UnknownOutcomeError, float]] = {}  # the first such attempt, and its start
+        self.patience = math.inf  # seconds of the timeout that the parts before it have left
         self.deadline = 0.0
         self.retrying = False  # a message of its last batch has failed
         self.cancelled = False
@@ -61,30 +77,38 @@ class Call:
 
     @staticmethod
     def of_one(topic: str, message: Outgoing) -> Call:
-        return Call(topic, {0: Line(message)}, [NOT_TRIED])
+        return Call(topic, [encode_line(message)], [] if message.id in NO_ID else [0])
 
     @staticmethod
-    def of_many(topic: str, messages: Sequence[Outgoing]) -> Call:
-        lines = {}
-        results: list[Result] = [NOT_TRIED] * len(messages)
-        for i, message in enumerate(messages):
+    def of_part(topic: str, messages: Iterator[Outgoing]) -> Call:
+        """Takes the next messages. One that cannot be encoded fails alone."""
+        lines = []
+        with_id = set()
+        invalid = {}
+        size = 0
+        for i, message in enumerate(itertools.islice(messages, PART_LINES)):
             try:
-                lines[i] = Line(message)
+                line = encode_line(message)
             except (TypeError, ValueError, RecursionError) as error:
-                results[i] = MillraceError("BAD_REQUEST", str(error), 400)
-        return Call(topic, lines, results)
+                line = b""
+                invalid[i] = MillraceError("BAD_REQUEST", str(error), 400)
+            lines.append(line)
+            if message.id not in NO_ID:
+                with_id.add(i)
+            size += len(line)
+            if size >= PART_BYTES:
+                break
+        call = Call(topic, lines, with_id)
+        if invalid:
+            call.results = [invalid.get(i, NOT_TRIED) for i in range(len(lines))]
+            call.unsent = [i for i in call.unsent if i not in invalid]
+        return call
 
     def one(self) -> Published:
         result = self.results[0]
         if isinstance(result, MillraceError):
             raise copy.copy(result) from result.__cause__  # joined calls share the error, but not its traceback
         return result
-
-    def many(self) -> list[Published]:
-        published = [result for result in self.results if isinstance(result, Published)]
-        if len(published) < len(self.results):
-            raise BatchError(self.results)
-        return published
 
     def fail(self, i: int, error: MillraceError, began: float) -> bool:
         """Records a failed attempt, and returns whether another one is safe."""
@@ -96,10 +120,59 @@ class Call:
             self.results[i] = error
             return True
         self.results[i] = still_unknown(self.unknown[i][0], error)
-        return self.lines[i].has_id
+        return i in self.with_id
 
 
-Batch = list[tuple[Call, int]]
+class Many:
+    """One publish_many. Only one part at a time is encoded, so only the results take memory for each message."""
+
+    def __init__(self, topic: str, messages: Iterable[Outgoing]) -> None:
+        self._topic = topic
+        self._messages = iter(messages)
+        self._results: list[Result] = []
+
+    @staticmethod
+    @contextlib.contextmanager
+    def of(hook: Hook | None, topic: str, values: Iterable[object], ids: Iterable[ID] | None) -> Iterator[Many]:
+        """A hook surrounds the whole call, and so gets all messages at once."""
+        messages = _outgoing(values, ids)
+        if hook is None:
+            yield Many(topic, messages)
+            return
+        with publishing(hook, topic, list(messages)) as changed:
+            yield Many(topic, changed)
+
+    def calls(self) -> Iterator[Call]:
+        """The caller finishes each call before it takes the next. They share the timeout, as one call would."""
+        patience = math.inf
+        while (call := self._next_part()).lines:
+            if patience > 0:
+                call.patience = patience
+                yield call
+                gave_up = bool(call.unsent)  # later messages must not overtake those
+                patience = 0 if gave_up else call.deadline - time.monotonic()
+            self._results += call.results
+
+    def _next_part(self) -> Call:
+        try:
+            return Call.of_part(self._topic, self._messages)
+        except Exception as error:
+            if self._results:
+                error.add_note(f"publish_many may have stored the first {len(self._results)} messages")
+            raise
+
+    def published(self) -> list[Published]:
+        published = [result for result in self._results if isinstance(result, Published)]
+        if len(published) < len(self._results):
+            raise BatchError(self._results)
+        return published
+
+
+Batch = list[tuple[Call, list[int]]]  # each call, with the indexes of its messages
+
+
+def _messages_of(batch: Batch) -> list[tuple[Call, int]]:
+    return [(call, i) for call, taken in batch for i in taken]
 
 
 class _Topic:
@@ -121,7 +194,7 @@ class _Topic:
             self.ready.extendleft(reversed(self.paused))
             self.paused.clear()
         batch: Batch = []
-        size = 0
+        count = size = 0
         while self.ready:
             call = self.ready[0]
             if not call.retrying:
@@ -129,14 +202,18 @@ class _Topic:
             if call.cancelled or not call.unsent or now > call.deadline:
                 self.ready.popleft().on_done()
                 continue
-            while call.unsent:
-                size += len(call.lines[call.unsent[-1]].content)
-                if batch and (size > MAX_BYTES or len(batch) == MAX_LINES):
-                    if batch[-1][0] is call:
-                        self.ready.popleft()
-                    return batch
-                batch.append((call, call.unsent.pop()))
-            self.ready.popleft()
+            taken = []
+            while call.unsent and count < MAX_LINES:
+                size += len(call.lines[call.unsent[-1]])
+                if count and size > MAX_BYTES:
+                    break
+                taken.append(call.unsent.pop())
+                count += 1
+            if taken:
+                batch.append((call, taken))
+                self.ready.popleft()
+            if call.unsent:
+                break
         return batch
 
 
@@ -189,7 +266,7 @@ class Publisher:
 
     def _join(self, call: Call) -> _Topic | None:
         """Queues the call, and returns its topic if that needs a sender."""
-        call.deadline = time.monotonic() + min(self._transport.timeout, time_left())
+        call.deadline = time.monotonic() + min(self._transport.timeout, time_left(), call.patience)
         with self._lock:
             topic = self._topics.get(call.key)
             if topic is None:
@@ -241,32 +318,32 @@ class Publisher:
             except Exception as error:
                 if alone:
                     raise
-                results = [unknown_outcome(f"the publish failed with {error!r}")] * len(batch)
+                results = [unknown_outcome(f"the publish failed with {error!r}")] * len(_messages_of(batch))
             self._record(topic, batch, results, began)
         return True
 
     def _attempt(self, topic: str, batch: Batch) -> list[Result]:
         withheld = self._unsafe_repeats(topic, batch)
-        lines = [call.lines[i] for call, i in batch if not withheld or (call, i) not in withheld]
+        lines = [call.lines[i] for call, taken in batch for i in taken if not withheld or (call, i) not in withheld]
         handler = topic if batch[0][0].emitted else ""
         results = send_batch(self._transport, topic, lines, handler) if lines else []
         if len(results) != len(lines):
-            return [unknown_outcome(f"got {len(results)} results for {len(lines)} messages")] * len(batch)
+            return [unknown_outcome(f"got {len(results)} results for {len(lines)} messages")] * len(_messages_of(batch))
         if not withheld:
             return results
         sent = iter(results)
-        return [withheld.get(message) or next(sent) for message in batch]
+        return [withheld.get(message) or next(sent) for message in _messages_of(batch)]
 
     def _unsafe_repeats(self, topic: str, batch: Batch) -> dict[tuple[Call, int], MillraceError]:
         """A message that may be stored is repeated only while the topic remembers its ID."""
-        repeats = [(call, i) for call, i in batch if i in call.unknown]
+        repeats = [(call, i) for call, taken in batch if call.unknown for i in taken if i in call.unknown]
         if not repeats:
             return {}
         try:
             window = parse(self._transport.send_once(Request("GET", topic_path(topic))).body)["settings"]["id_window"]
         except MillraceError as error:
             if error.retriable:
-                return dict.fromkeys(batch, not_sent(f"reading id_window failed: {error}"))
+                return dict.fromkeys(_messages_of(batch), not_sent(f"reading id_window failed: {error}"))
             return dict.fromkeys(repeats, error)
         oldest = time.monotonic() - seconds(window) / 2  # the other half is for the repeat to arrive
         forgotten = FinalError("UNAVAILABLE", f"not repeated, because id_window is {window}")
@@ -277,14 +354,16 @@ class Publisher:
         extended = now + self._transport.timeout
         retries: dict[Call, list[int]] = {call: [] for call, _ in batch}
         cause = None
-        for (call, i), result in zip(batch, results, strict=True):
-            if isinstance(result, Published):
-                call.results[i] = result
-                call.deadline = extended  # a long list does not time out while it makes progress
-                topic.waiting_deadline = extended
-            elif call.fail(i, result, began) and self._transport.worth_retrying(result):
-                retries[call].append(i)
-                cause = cause or result
+        answers = iter(results)
+        for call, taken in batch:
+            for i, result in zip(taken, answers, strict=False):
+                if isinstance(result, Published):
+                    call.results[i] = result
+                    call.deadline = extended  # a long list does not time out while it makes progress
+                    topic.waiting_deadline = extended
+                elif call.fail(i, result, began) and self._transport.worth_retrying(result):
+                    retries[call].append(i)
+                    cause = cause or result
         if cause:
             log.info("retrying a publish to %s: %s", topic.name, cause)
         with self._lock:

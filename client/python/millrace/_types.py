@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import operator
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
@@ -26,6 +27,7 @@ MAX_TIMEOUT_MS = 2**31 - 1
 ATTEMPTS_HEADER = "x-max-attempts"
 MAX_ATTEMPTS = 65535
 MAX_PROGRESS = 256  # bytes
+PAGE_LIMIT = 10_000  # messages; each request visits every partition, and the broker ends a page at 8 MiB anyway
 
 
 def _as_text(value: object) -> str:
@@ -72,9 +74,11 @@ def cut(text: str, size: int) -> str:
 
 def to_bytes(value: object) -> bytes:
     """Returns bytes as they are, a string as UTF-8, and any other value as JSON."""
+    if isinstance(value, str):
+        return value.encode()
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
-    return (value if isinstance(value, str) else to_json(value)).encode()
+    return to_json(value).encode()
 
 
 def encode(value: object) -> str:
@@ -95,14 +99,16 @@ def encode_headers(headers: Mapping[str, str | bytes]) -> list[Fields]:
 
 
 def decode(fields: Fields, name: str) -> bytes | None:
-    if name + "_base64" in fields:
-        return base64.b64decode(fields[name + "_base64"])
     text: str | None = fields.get(name)
-    return None if text is None else text.encode()
+    if text is not None:
+        return text.encode()
+    encoded = fields.get(name + "_base64")
+    return None if encoded is None else base64.b64decode(encoded)
 
 
 def decode_text(fields: Fields, name: str) -> str | bytes | None:
-    return decode(fields, name) if name + "_base64" in fields else fields.get(name)
+    text: str | None = fields.get(name)
+    return decode(fields, name) if text is None else text
 
 
 @dataclass(slots=True)
@@ -153,21 +159,30 @@ class Message:
     def json(self) -> Any:
         return json.loads(self.value)
 
-    @classmethod
-    def _decode(cls, m: Fields, **more: Any) -> Self:
-        value = decode(m, "value")
-        return cls(
-            topic=m["topic"],
-            partition=m["partition"],
-            offset=m["offset"],
-            timestamp=datetime.fromisoformat(m["timestamp"]),
-            priority=m.get("lane", "normal"),
-            key=decode_text(m, "key"),
-            headers=_decode_headers(m),
-            value=value or b"",
-            tombstone=value is None,
-            **more,
-        )
+
+def _convert_fields(m: dict[str, Any]) -> None:
+    """Turns the JSON form of a message into the attributes of a Message, in place."""
+    value = decode(m, "value")
+    if "key" not in m:
+        m["key"] = decode(m, "key")
+        m.pop("key_base64", None)
+    m["timestamp"] = datetime.fromisoformat(m["timestamp"])
+    m["priority"] = m.pop("lane", "normal")
+    m["headers"] = _decode_headers(m) if m["headers"] else {}
+    m["value"] = value or b""
+    m["tombstone"] = value is None
+    m.pop("value_base64", None)
+
+
+def decode_page(lines: bytearray) -> list[Message]:
+    """Parses all lines at once, and makes each dictionary a message's own: a frozen class has a slow constructor."""
+    messages = []
+    for m in json.loads(b"[" + lines.rstrip().replace(b"\n", b",") + b"]"):
+        _convert_fields(m)
+        message = object.__new__(Message)
+        object.__setattr__(message, "__dict__", m)
+        messages.append(message)
+    return messages
 
 
 class _Event(threading.Event):
@@ -241,6 +256,14 @@ class Job(Message):
         if text and len(text) < 20 and text.isascii() and text.isdigit() and 0 < int(text) <= limit:
             return int(text)
         return None
+
+
+_job_arguments = operator.itemgetter(*Message.__match_args__, "attempt")
+
+
+def decode_job(m: dict[str, Any], queue: str) -> Job:
+    _convert_fields(m)
+    return Job(*_job_arguments(m), queue=queue)
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,7 @@ from ._runner import GRACE, Run, Runner
 from ._settle import Item, refused_flow, refused_result, settle
 from ._threads import Callback, Threads, log, spawn
 from ._throttle import Throttle
-from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
+from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job, decode_job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
 # A lease is certain only from its request on, so a receive also waits for at most half of the visibility.
@@ -427,7 +427,7 @@ class Worker:
         retries = any(m["attempt"] > 1 for m in messages)
         overdue = [held for held in self._running | self._unsettled if held.kept_overdue(now)] if retries else []
         for m in messages:
-            job = Job._decode(m, attempt=m["attempt"], queue=self._queue)
+            job = decode_job(m, self._queue)
             self._tick = min(TICK, visibility / 10)
             run = Run(job, leased_until=sent_at + visibility)
             lease = _Lease(run, m["receipt"], visibility, self._responses, sent_at, leased_at)

@@ -32,6 +32,18 @@ class Blocking(unittest.TestCase):
         self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
         self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
 
+    def test_a_message_of_a_page_is_like_a_constructed_one(self) -> None:
+        contents: list[tuple[bytes, str | bytes | None]]
+        contents = [(b"a\r\nb", "k"), (b"\xff", b"\xfe"), (b"", ""), (b"c", None)]
+        for value, key in contents:
+            self.client.publish(self.topic, value, key=key, priority="high" if key else None)
+        messages = self.client.read(self.topic).messages
+        self.assertEqual([(m.value, m.key) for m in messages], contents)
+        for m in messages:
+            self.assertEqual(vars(m), vars(replace(m)))
+            self.assertEqual(pickle.loads(pickle.dumps(m)), replace(m))
+            self.assertRaises(AttributeError, setattr, m, "value", b"")
+
     def test_ensure_queue_sets_keeps_and_removes_a_filter(self) -> None:
         for match, expected in ("type=a", "type=a"), (None, "type=a"), ("type=b*", "type=b*"), ("-", None):
             self.client.ensure_queue(self.topic, "q", match=match)

@@ -29,7 +29,7 @@ interface Answer {
   results: (Position & Partial<Published> & { error?: Problem })[];
 }
 
-const MAX_MESSAGES = 1000;
+const MAX_MESSAGES = 2000;
 /** Below the usual limit of proxies, 1 MiB. A larger message is sent alone. */
 const MAX_BYTES = 1_000_000;
 

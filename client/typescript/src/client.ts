@@ -5,8 +5,8 @@ import { BatchError, retriable, saysExists } from './errors.js';
 import type { Method } from './exchange.js';
 import { around, copyMessage } from './hook.js';
 import { type ClientOptions, type Request, topicPath, Transport } from './http.js';
-import type { ActiveJob, Content, MessageJSON, MessageOptions, NewMessage, Page, Position, Published, Status } from './message.js';
-import { decodeMessage, encodeContent } from './message.js';
+import type { ActiveJob, Content, MessageOptions, NewMessage, Page, Position, Published, Status } from './message.js';
+import { decodePage, encodeContent } from './message.js';
 import { refuseUnknown } from './options.js';
 import { Publisher } from './publisher.js';
 import type { Rewound, WithdrawnRewind } from './rewind.js';
@@ -82,11 +82,14 @@ export interface ReadOptions extends Abortable {
   cursor?: string;
   /** Without a cursor: 'start' (the default), 'end', an offset, '-15m' or a time. */
   start?: string | number | Date;
+  /** Messages in a page, at most. Default: 10,000. */
   limit?: number;
   waitMs?: number;
 }
 
 const LONG_POLL_MS = 20_000;
+/** Each request visits every partition, and the broker ends a page at 8 MiB anyway. */
+const PAGE_LIMIT = 10_000;
 
 function encodeSettings(settings: Record<string, string | number | boolean>): object {
   // 0 would remove the revision of a newer instance.
@@ -280,12 +283,12 @@ export class Client {
   }
 
   /** Returns the messages after `cursor`, or without one, from `start`. */
-  async read(topic: string, { cursor, start, limit, waitMs, signal, ...rest }: ReadOptions = {}): Promise<Page> {
+  async read(topic: string, { cursor, start, limit = PAGE_LIMIT, waitMs, signal, ...rest }: ReadOptions = {}): Promise<Page> {
     refuseUnknown(rest);
     const query = { cursor: cursor || undefined, from: encodePosition('start', start), limit, wait: encodeDuration('waitMs', waitMs) };
     const answer = await this.#http.send({ method: 'GET', path: topicPath(topic, 'messages'), query, waitMs: wholeMs('waitMs', waitMs ?? 0), signal });
     return {
-      messages: answer.text.split('\n').filter(Boolean).map(line => decodeMessage(JSON.parse(line) as MessageJSON)),
+      messages: decodePage(answer.text),
       cursor: answer.header('millrace-cursor'),
       more: answer.header('millrace-more') === 'true',
     };

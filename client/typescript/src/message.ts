@@ -165,8 +165,16 @@ export function encodeContent(value: unknown, key: Content['key'], headers: Cont
   return { value_base64: encode(value), key_base64: key == null ? undefined : encode(key), headers: encodeHeaders(headers) };
 }
 
+/** Anything but printable ASCII that needs no escape in JSON. */
+const SPECIAL = /[^ !#-[\]-~]/;
+
+/** Plain text is sent as it is, which costs both sides less than base64. */
+function bytesField(name: 'key' | 'value', value: unknown): string {
+  return typeof value === 'string' && !SPECIAL.test(value) ? `"${name}":"${value}"` : `"${name}_base64":"${encode(value)}"`;
+}
+
 function valueField(value: unknown): string {
-  if (typeof value !== 'object' || ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) return `"value_base64":"${encode(value)}"`;
+  if (typeof value !== 'object' || ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) return bytesField('value', value);
   // The broker stores an object or array as it is written, but would decode a string, and take null for a tombstone.
   const json = toJSON(value);
   const verbatim = json.startsWith('{') || json.startsWith('[');
@@ -176,7 +184,7 @@ function valueField(value: unknown): string {
 /** Returns the fields of a batch's line, without braces. */
 function encodeFields(value: unknown, key: Content['key'], headers: Content['headers'], id?: string): string {
   let fields = valueField(value);
-  if (key != null) fields += `,"key_base64":"${encode(key)}"`;
+  if (key != null) fields += `,${bytesField('key', key)}`;
   if (headers) fields += `,"headers":${toJSON(encodeHeaders(headers))}`;
   if (id !== undefined) fields += `,"id":${toJSON(id)}`;
   return fields;
@@ -211,22 +219,21 @@ export function encodeMessage(value: unknown, options: MessageOptions, others: r
   return `{${fields},${JSON.stringify(delivery).slice(1)}`;
 }
 
-function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | Buffer | undefined {
-  const base64 = fields[`${name}_base64`];
-  return base64 == null ? (fields[name] ?? undefined) : Buffer.from(base64, 'base64');
+function decode(text?: string | null, base64?: string | null): string | Buffer | undefined {
+  return base64 == null ? (text ?? undefined) : Buffer.from(base64, 'base64');
 }
 
 export const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 
 function decodeHeaders(m: MessageJSON): Message['headers'] {
-  const entries = m.headers.map(h => [String(decode(h, 'name')), decode(h, 'value') ?? ''] as const);
+  const entries = m.headers.map(h => [String(decode(h.name, h.name_base64)), decode(h.value, h.value_base64) ?? ''] as const);
   const filtered = entries.find(([name]) => name === m.filter_header);
   if (filtered) entries.push(filtered); // the last entry of a name counts
   return Object.fromEntries(entries);
 }
 
 export function decodeMessage(m: MessageJSON): Message {
-  const stored = decode<'value'>(m, 'value');
+  const stored = decode(m.value, m.value_base64);
   const value = Buffer.from(stored ?? '');
   return {
     topic: m.topic,
@@ -234,13 +241,18 @@ export function decodeMessage(m: MessageJSON): Message {
     offset: m.offset,
     timestamp: new Date(m.timestamp),
     priority: m.lane ?? 'normal',
-    key: decode<'key'>(m, 'key'),
-    headers: decodeHeaders(m),
+    key: decode(m.key, m.key_base64),
+    headers: m.headers.length > 0 ? decodeHeaders(m) : {},
     value,
     tombstone: stored === undefined,
     text: () => utf8.decode(value),
     json: () => JSON.parse(utf8.decode(value)) as unknown,
   };
+}
+
+/** Parses all lines at once, which is cheaper than a parse for each. */
+export function decodePage(lines: string): Message[] {
+  return (JSON.parse(`[${lines.trimEnd().replaceAll('\n', ',')}]`) as MessageJSON[]).map(decodeMessage);
 }
 
 export function decodeStatus(s: StatusJSON): Status {

@@ -1,5 +1,6 @@
 // Encodes messages, and joins those of one topic into batches.
 import { setImmediate } from 'node:timers';
+import { isMapIterator, isSet, isSetIterator } from 'node:util/types';
 
 import { abortable } from './abort.js';
 import { type Entry, notSent, type Outcome, PublishBatch } from './batch.js';
@@ -18,6 +19,13 @@ interface Topic {
 
 /** So that a topic without a leader leaves connections for the others. */
 const REQUESTS_PER_TOPIC = 8;
+/** How many batches of a publishMany are encoded at a time. */
+const PART_BATCHES = 5;
+
+/** The caller may change a container, for example to collect the next messages, while its first ones are being sent. */
+function snapshot<T>(items: Iterable<T>): Iterable<T> {
+  return Array.isArray(items) || isSet(items) || isSetIterator(items) || isMapIterator(items) ? [...items] : items;
+}
 
 /** `others` are the properties that the options may have besides their own. */
 function entryOf(value: unknown, options: MessageOptions, others: string[], signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
@@ -56,33 +64,43 @@ export class Publisher {
     return abortable(outcome, options.signal);
   }
 
-  /** Sends one batch at a time, which keeps the order. */
+  /** Sends one batch at a time, which keeps the order. Only one part of the messages at a time is encoded. */
   async publishMany(name: string, messages: Iterable<NewMessage>, signal?: AbortSignal): Promise<Outcome[]> {
     signal?.throwIfAborted();
     const path = topicPath(name);
     const handler = handlerOf(name);
     const key = keyOf(name, handler);
     const outcomes: Outcome[] = [];
-    const batches: PublishBatch[] = [];
+    let batches: PublishBatch[] = [];
     let outage: Outcome | undefined;
     let count = 0;
-    for (const message of messages) {
+    const sendPart = async (): Promise<void> => {
+      for (const batch of batches) {
+        if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
+        else await abortable(this.#send(key, this.#enter(key), batch), signal);
+      }
+      batches = [];
+    };
+    for (const message of snapshot(messages)) {
       const index = count++;
       const finish = (outcome: Outcome): void => {
         outcomes[index] = outcome;
         if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
       };
+      let entry: Entry;
       try {
-        const entry = entryOf(message.value, message, ['value'], signal, finish);
-        while (!batches.at(-1)?.add(entry)) batches.push(new PublishBatch(this.http, path, handler));
+        entry = entryOf(message.value, message, ['value'], signal, finish);
       } catch (cause) {
         finish(new MillraceError('BAD_REQUEST', String(cause), 400, { cause }));
+        continue;
       }
+      if (batches.at(-1)?.add(entry)) continue;
+      if (batches.length === PART_BATCHES) await sendPart();
+      const batch = new PublishBatch(this.http, path, handler);
+      batch.add(entry);
+      batches.push(batch);
     }
-    for (const batch of batches) {
-      if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
-      else await abortable(this.#send(key, this.#enter(key), batch), signal);
-    }
+    await sendPart();
     return outcomes;
   }
 

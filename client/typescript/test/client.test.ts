@@ -26,6 +26,22 @@ await test('values, keys and headers', async () => {
   assert.deepEqual(m?.headers, { 'x-message-id': '"é"', 'a:b': 'é', c: key });
 });
 
+await test('every character of a text arrives', async () => {
+  const texts = ['', 'é', 'a\n', ...Array.from({ length: 128 }, (_, code) => String.fromCharCode(code))];
+  await client.ensureTopic('characters', { partitions: 1 });
+  await client.publishMany('characters', texts.map(text => ({ value: text, key: text })));
+  const { messages } = await client.read('characters');
+  assert.deepEqual(messages.map(m => [m.key, m.text(), m.tombstone]), texts.map(text => [text, text, false]));
+});
+
+await test('a stream takes one request and one parse for thousands', async t => {
+  await client.publishMany('thousands', Array.from({ length: 3000 }, (_, value) => ({ value })));
+  const parse = t.mock.method(JSON, 'parse');
+  const pages = [await client.read('thousands'), (await client.follow('thousands').next()).value];
+  assert.deepEqual(pages.map(page => page?.messages.length), [3000, 3000]);
+  assert.equal(parse.mock.calls.filter(call => call.arguments[0].includes('"thousands"')).length, 2);
+});
+
 await test('a job of a deleted topic is unknown', async () => {
   await client.ensureQueue('again', 'q');
   const old = await client.publish('again', 'old');

@@ -42,10 +42,10 @@ await test('publishes of one turn share requests, without those that were aborte
     return stored(body);
   });
   const stop = new AbortController();
-  const calls = times(1500, i => client.publish('t', i, { signal: i < 100 ? stop.signal : undefined }));
+  const calls = times(2500, i => client.publish('t', i, { signal: i < 100 ? stop.signal : undefined }));
   stop.abort();
   assert.equal((await Promise.allSettled(calls)).filter(call => call.status === 'rejected').length, 100);
-  assert.deepEqual(sizes, [900, 500]);
+  assert.deepEqual(sizes, [1900, 500]);
 });
 
 await test('only the repeat of an unanswered change has a higher attempt number', async () => {
@@ -110,10 +110,31 @@ await test('the parts of a batch keep their order through a retry', async () => 
 
 await test('publishMany stops at an outage, and reports each message', async () => {
   const client = clientOf(() => problem(503, 'NO_QUORUM'), { timeoutMs: 10 });
-  const error = await client.publishMany('t', times(1002, i => ({ value: i || undefined }))).catch((thrown: unknown) => thrown);
+  const error = await client.publishMany('t', times(12_000, i => ({ value: i || undefined }))).catch((thrown: unknown) => thrown);
   assert.ok(error instanceof BatchError && !error.retriable);
-  assert.deepEqual([0, 1, 1001].map(i => (error.results[i] as MillraceError).code), ['BAD_REQUEST', 'NO_QUORUM', 'NOT_SENT']);
+  assert.deepEqual([0, 1, 2001, 11_999].map(i => (error.results[i] as MillraceError).code), ['BAD_REQUEST', 'NO_QUORUM', 'NOT_SENT', 'NOT_SENT']);
   assert.deepEqual(await client.publishMany('t', []), []);
+});
+
+await test('publishMany takes one part of its messages at a time', async () => {
+  let taken = 0;
+  let sent = 0;
+  let mostAhead = 0;
+  const client = clientOf((_, body) => {
+    mostAhead = Math.max(mostAhead, taken - sent);
+    sent += body.split('\n').length;
+    return stored(body);
+  });
+  function* messages(): Generator<{ value: number }> {
+    while (taken < 25_000) yield { value: taken++ };
+  }
+  assert.equal((await client.publishMany('t', messages())).length, 25_000);
+  assert.deepEqual([sent, mostAhead], [25_000, 10_001]);
+
+  const reused = times(25_000, value => ({ value }));
+  const call = client.publishMany('t', reused);
+  reused.length = 0;
+  assert.equal((await call).length, 25_000);
 });
 
 await test('an unexpected answer leaves the outcome unknown', async () => {

@@ -29,7 +29,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from .._async import AsyncClient
-from .._batch import Line
+from .._batch import encode_line
 from .._client import Client, is_revision
 from .._durations import Duration, seconds
 from .._early_id import DIGEST_HEADER, RESULT_HEADER, EarlyID, digest_of
@@ -180,7 +180,7 @@ class Backend(BaseTaskBackend):
             task_enqueued.send(type(self), task_result=result)
 
         if database:
-            Line(Outgoing(call.encode(), **options))  # a bad argument or option must raise before the commit
+            encode_line(Outgoing(call.encode(), **options))  # a bad argument or option must raise before the commit
             value = _with_times(call, task, timezone.now(), has_own_id).encode()
             early_id = EarlyID.of(task.queue_name, token, options, value.encode())
             result.update(id=str(early_id))
