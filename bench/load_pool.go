@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
@@ -75,7 +76,7 @@ func (s *stage) connectWorkers(ctx context.Context, q *QueueShape, subscription 
 	options := []client.QueueOption{client.NoCreate(), client.Prefetch(q.Prefetch), client.DrainTimeout(drainTimeout)}
 	every := uint64(latencyEvery)
 	if q.Single {
-		options, every = append(options, client.NoSettleBatching()), 1
+		options, every = append(options, raw.NoSettleBatching()), 1
 	}
 	for i := range q.Workers {
 		w := &worker{pool: c, every: every}

@@ -12,12 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-// PutUser creates or changes a user and returns the result. Changing or removing the password closes the
-// connections that used the old one. Passwords are not normalized (no SASLprep), so the Logger gets a
-// warning for one that is not ASCII. The change is durable when PutUser returns nil.
-//
-// Errors: Exists, UnknownUser, BadName, Quota; BadRequest if no admin would remain; Unsupported with auth
-// = off.
+// PutUser durably creates or changes a user and returns the result. Changing or removing the password closes the
+// connections that used the old one.
 func (c *Client) PutUser(ctx context.Context, name string, u access.UserChange) (info access.UserInfo, err error) {
 	salt := make([]byte, scram.SaltSize)
 	if _, err := rand.Read(salt); err != nil {
@@ -33,7 +29,7 @@ func (c *Client) PutUser(ctx context.Context, name string, u access.UserChange) 
 	if m.Salt != "" { // the change sets a password, which needs keys for both SCRAM mechanisms
 		return c.defineUser(ctx, name, m, *u.Password)
 	}
-	err = c.Ask(ctx, protocol.OpUserPut, name, &m, &info)
+	err = c.link.Ask(ctx, protocol.OpUserPut, name, &m, &info)
 	return info, err
 }
 
@@ -46,7 +42,7 @@ func (c *Client) defineUser(ctx context.Context, name string, put access.UserPut
 	}
 	m, err := access.WithSHA512(put, password, salt)
 	if err == nil {
-		err = c.Ask(ctx, protocol.OpUserDefine, name, m, &info)
+		err = c.link.Ask(ctx, protocol.OpUserDefine, name, m, &info)
 	}
 	return info, err
 }
@@ -54,7 +50,7 @@ func (c *Client) defineUser(ctx context.Context, name string, put access.UserPut
 // DeleteUser removes a user with their tokens and allow rules, and closes their connections. Deny rules remain.
 // Durability and errors are those of PutUser.
 func (c *Client) DeleteUser(ctx context.Context, name string) error {
-	return c.Ask(ctx, protocol.OpUserDelete, name, nil, nil)
+	return c.link.Ask(ctx, protocol.OpUserDelete, name, nil, nil)
 }
 
 // Users lists all users by name. An error is yielded last.
@@ -62,7 +58,7 @@ func (c *Client) Users(ctx context.Context) iter.Seq2[access.UserInfo, error] {
 	name := func(u access.UserInfo) string { return u.Name }
 	return listAfter(protocol.OpUserList, "", name, func(after string) ([]access.UserInfo, bool, error) {
 		var page access.UserListReply
-		err := c.Ask(ctx, protocol.OpUserList, "", &protocol.TopicList{After: after}, &page)
+		err := c.link.Ask(ctx, protocol.OpUserList, "", &protocol.TopicList{After: after}, &page)
 		return page.Items, page.More, err
 	})
 }

@@ -9,9 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// AddRules allows or denies rights in addition to the stored rules. An allow rule never takes a right away, and a deny
-// rule never grants one. The rules are durable when AddRules returns nil. After an error some may be stored, but no allow
-// rule before all deny rules, and the call can be repeated.
+// AddRules durably allows or denies rights in addition to the stored rules. It can be repeated after an error.
 func (c *Client) AddRules(ctx context.Context, rules ...access.Rule) error {
 	for i := range rules {
 		if err := rules[i].Check(); err != nil {
@@ -47,7 +45,7 @@ func (c *Client) DeleteRule(ctx context.Context, r access.Rule) error {
 func (c *Client) changeRules(ctx context.Context, action access.Action, changes ...access.Rule) error {
 	for len(changes) > 0 {
 		batch := access.RuleChange{Action: action, Items: access.Batch(changes)}
-		if err := c.Ask(ctx, protocol.OpRuleChange, "", &batch, nil); err != nil {
+		if err := c.link.Ask(ctx, protocol.OpRuleChange, "", &batch, nil); err != nil {
 			return err
 		}
 		changes = changes[len(batch.Items):]
@@ -59,7 +57,7 @@ func (c *Client) changeRules(ctx context.Context, action access.Action, changes 
 func (c *Client) Rules(ctx context.Context) iter.Seq2[access.Rule, error] {
 	return func(yield func(access.Rule, error) bool) {
 		rules, err := access.ListRules(func(from *access.RuleList, page *access.RulePage) error {
-			return c.Ask(ctx, protocol.OpRuleList, "", from, page)
+			return c.link.Ask(ctx, protocol.OpRuleList, "", from, page)
 		})
 		if err != nil {
 			yield(access.Rule{}, err)
@@ -75,6 +73,6 @@ func (c *Client) Rules(ctx context.Context) iter.Seq2[access.Rule, error] {
 
 // CheckAccess reports whether a user has a right, and why. It returns UnknownUser if there is no such user.
 func (c *Client) CheckAccess(ctx context.Context, user string, m access.RuleCheck) (answer access.RuleCheckReply, err error) {
-	err = c.Ask(ctx, protocol.OpRuleCheck, user, &access.HostCheck{Host: m.Host, Check: m}, &answer)
+	err = c.link.Ask(ctx, protocol.OpRuleCheck, user, &access.HostCheck{Host: m.Host, Check: m}, &answer)
 	return answer, err
 }

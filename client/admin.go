@@ -16,11 +16,7 @@ import (
 // Broker returns the broker's name, version and limits from its last HELLO response. It fails only if no
 // connection can be made.
 func (c *Client) Broker(ctx context.Context) (protocol.HelloReply, error) {
-	cn, err := c.link.Conn(ctx)
-	if err != nil {
-		return protocol.HelloReply{}, err
-	}
-	return cn.Hello, nil
+	return c.link.Broker(ctx)
 }
 
 // Ping measures one round trip on the shared connection.
@@ -43,10 +39,6 @@ func (c *Client) Ping(ctx context.Context) (time.Duration, error) {
 //
 // A protocol.Setting is a bare number, and durations are in milliseconds. Build the settings with
 // TopicSettings, or use EnsureTopic.
-//
-// Errors: protocol.Exists; with ifMissing, ErrTopicDiffers together with the topic if a given setting has
-// another value; protocol.UnknownOutcome if the connection ended before the response (with ifMissing, only
-// after retries failed).
 func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol.TopicSettings, ifMissing bool) (protocol.TopicInfo, error) {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return protocol.TopicInfo{}, err
@@ -103,8 +95,6 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 }
 
 // AlterTopic changes the settings named; the others keep their values. Build them with TopicSettings.
-//
-// Errors: protocol.BadRequest for a limit on age or size in a topic whose cleanup is only compact.
 func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.TopicSettings) (protocol.TopicInfo, error) {
 	if err := settingrules.KnownTopicSettings(settings).Check(); err != nil {
 		return protocol.TopicInfo{}, err
@@ -130,13 +120,12 @@ func (c *Client) checkLimits(ctx context.Context, name string, changes protocol.
 	return settingrules.CheckLimits(before, changes)
 }
 
-// DeleteTopic removes a topic with all of its records. It is refused with protocol.BadRequest while the topic holds, or
-// may hold, messages of transactions that have not reached other topics.
+// DeleteTopic removes a topic with all of its records. See ForceDeleteTopic for a refusal because of transactions.
 func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 	if err := protocol.ValidTopic(name); err != nil {
 		return err
 	}
-	return c.Ask(ctx, protocol.OpTopicDelete, name, nil, nil)
+	return c.link.Ask(ctx, protocol.OpTopicDelete, name, nil, nil)
 }
 
 // ForceDeleteTopic is DeleteTopic, but discards the messages of transactions that have not reached other topics. Use it
@@ -171,7 +160,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[protocol.TopicSummary, er
 	name := func(t protocol.TopicSummary) string { return t.Name }
 	return listAfter(protocol.OpTopicList, "", name, func(after string) ([]protocol.TopicSummary, bool, error) {
 		var page protocol.TopicListReply
-		err := c.Ask(ctx, protocol.OpTopicList, "", &protocol.TopicList{After: after}, &page)
+		err := c.link.Ask(ctx, protocol.OpTopicList, "", &protocol.TopicList{After: after}, &page)
 		return page.Items, page.More, err
 	})
 }
@@ -215,6 +204,6 @@ func (c *Client) offsets(ctx context.Context, topic string, flags uint16, pos pr
 // Stats returns the broker's counters.
 func (c *Client) Stats(ctx context.Context) (protocol.Stats, error) {
 	var m protocol.Stats
-	err := c.Ask(ctx, protocol.OpStats, "", nil, &m)
+	err := c.link.Ask(ctx, protocol.OpStats, "", nil, &m)
 	return m, err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -53,7 +54,7 @@ func TestRequestWithBadArgumentsIsRefusedLocally(t *testing.T) {
 				p.AsyncBatch("t", 0, &two, nil),
 			},
 			protocol.UnknownPartition: {
-				collect(c.Frames(ctx, "t", client.OfPartition(protocol.MaxPartitions)))().err,
+				collect(raw.Of(c).Frames(ctx, "t", client.OfPartition(protocol.MaxPartitions)))().err,
 				p.AsyncBatch("t", protocol.MaxPartitions, &two, nil),
 			},
 		} {

@@ -57,9 +57,8 @@ func (p PartitionRef) orZero() uint32 {
 // Messages without a key are routed by their ID. Without either they go to one partition for a batch, then
 // to the next.
 //
-// A message with Delay or DeliverAt is scheduled: it is invisible and has no offset until it is due. Its
-// Ack has a ticket with which to cancel, reschedule or release it. Times are taken from the caller's clock
-// when the producer accepts the message, and the broker compares them with its own clock.
+// A message with Delay or DeliverAt is scheduled: it is invisible and has no offset until it is due. Its Ack has a
+// ticket with which to cancel, reschedule or release it.
 type Message struct {
 	Topic     string
 	Partition PartitionRef
@@ -79,12 +78,9 @@ type Message struct {
 	// the topic's setting.
 	TTL time.Duration
 
-	// ID is an optional idempotency key of at most protocol.MaxID bytes. Within the topic's id_window (10
-	// minutes by default), a partition stores one message for each ID, whichever process sends it. A repeat
-	// gets the first message's position and Ack.Duplicate. The same ID with another key, value or headers fails
-	// with an *IDConflictError; tracing headers may differ. So does the ID of a cancelled message; see
-	// Client.CancelAndFreeID. Each partition has its own IDs: a message whose Key or Partition leads to another
-	// partition is stored there. Adding partitions causes no duplicates. Readers get the ID from Record.MessageID.
+	// ID is an optional idempotency key of at most protocol.MaxID bytes. Within the topic's id_window (10 minutes
+	// by default), a repeat gets the first message's position and Ack.Duplicate. The same ID with other content
+	// fails with an *IDConflictError. See docs/reference/producers.md.
 	ID string
 }
 

@@ -16,18 +16,9 @@ type claim struct {
 	err  error
 }
 
-// Claim starts a new epoch of the producer's name in every partition of a topic, without waiting for a
-// first message. When it returns nil, the epochs are durable and earlier producers with the name get
-// protocol.Fenced in every partition. Everything that they published precedes any end position resolved
-// afterwards. To continue a predecessor's work, call Claim and then read the topic. Claim uses one
-// connection handle per partition.
-//
-// used reports whether the name had been claimed or used in any partition, possibly by this producer
-// before a lost connection.
-//
-// Transient errors and lost connections are retried until ctx ends. Errors: protocol.BadRequest without
-// ProducerName; protocol.UnknownTopic; protocol.Fenced; ErrClosed; the context's error, in which case some
-// partitions may be claimed.
+// Claim fences earlier producers with the same ProducerName in every partition of a topic, without waiting for a first
+// message. To continue a predecessor's work, call Claim and then read the topic. used reports whether the name had been
+// claimed or used before. See docs/reference/go.md for its errors.
 func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err error) {
 	if p.cfg.name == "" {
 		return false, &protocol.Error{Code: protocol.BadRequest, Detail: "Claim requires a named producer", Setting: "ProducerName"}

@@ -27,6 +27,7 @@ import (
 // A Client is safe for concurrent use. To lose no messages, close its producers before closing it.
 type Client struct {
 	// immutable
+	handle
 	peer      *wire.Peer
 	link      *wire.Link                                      // shared by producers and requests
 	onRefused func(topic string, partition uint32, err error) // Hooks.Refused, or nil
@@ -47,12 +48,14 @@ type Client struct {
 	closed    bool
 }
 
+// handle names the embedded field, so that it is unexported.
+type handle = wire.Handle
+
 // Open connects to the broker at addr, which is host:port. An empty addr means DefaultAddr, or the address
 // of FromEnvironment. After Open succeeds, the client reconnects automatically.
 //
-// addr may list nodes of one cluster, separated by commas. Any node serves any request. The client uses
-// the first that answers, and moves to the next when that one stops, is silent for about a second or has
-// no quorum. With Routing it also moves to the other nodes of the cluster, so one address is enough after Open.
+// addr may list nodes of one cluster, separated by commas. The client uses the first that answers, and moves to another
+// when that one fails.
 //
 // Errors: all invalid options, joined; ErrAddr for a malformed address; the reason why no connection was
 // made within ctx and DialTimeout (with WaitForBroker, that of the last attempt).
@@ -81,6 +84,7 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 		c.peer.Close()
 		return nil, err
 	}
+	c.handle = wire.NewHandle(c.link)
 	return c, nil
 }
 
@@ -183,21 +187,4 @@ func (c *Client) unregister(p *Producer) {
 // request is wire.Link.Request without flags.
 func (c *Client) request(ctx context.Context, op protocol.Opcode, topic string, payload []byte) ([]byte, error) {
 	return c.link.Request(ctx, op, 0, topic, payload)
-}
-
-// Ask sends a request that this package has no method for, such as those of package protocol/adminwire, and
-// decodes the response. ask is nil for a request without arguments, and answer is nil for an empty
-// response. A request that is unsafe to repeat is not retried.
-//
-// Errors: the broker's error; UnknownOutcome if the connection ended before the response.
-func (c *Client) Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
-	var payload []byte
-	if ask != nil {
-		payload = ask.AppendTo(nil)
-	}
-	reply, err := c.request(ctx, op, key, payload)
-	if err != nil || answer == nil {
-		return err
-	}
-	return answer.Decode(reply)
 }

@@ -12,8 +12,6 @@ import (
 // Complete says that the other options are the queue's whole definition, as Revision does. Queue.Ensure then returns every
 // other setting to its default, and removes a filter or a dead-letter topic that they do not name. Use it in the one
 // program that owns the queue.
-//
-// A paused queue stays paused. A setting whose default could lose jobs stays too, with a warning.
 func Complete() QueueOption {
 	return func(c *queue.Config) error {
 		queue.MarkComplete(c)
@@ -21,14 +19,11 @@ func Complete() QueueOption {
 	}
 }
 
-// TopicComplete is Complete for EnsureTopic: other settings return to the broker's defaults. The partitions, replicas
-// and key hash stay, also if TopicPartitions asks for fewer. So does a setting whose default would remove messages, such
-// as a longer retention; EnsureTopic logs a warning for it.
+// TopicComplete is Complete for EnsureTopic: other settings return to the broker's defaults. See
+// docs/reference/revisions.md for those that stay.
 func TopicComplete() TopicOption { return TopicOption{complete: true} }
 
 // DeclareSubscription is AlterSubscription for a spec that is the whole definition, as with Complete.
-//
-// Errors: those of AlterSubscription.
 func (c *Client) DeclareSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
 	return c.changeSubscription(ctx, topic, &spec, true)
 }
@@ -49,7 +44,7 @@ func (c *Client) TopicDefaults(ctx context.Context, topic string) (protocol.Topi
 		return nil, err
 	}
 	var reply settingrules.TopicLabelReply
-	err := c.Ask(ctx, protocol.OpTopicLabels, topic, nil, &reply)
+	err := c.link.Ask(ctx, protocol.OpTopicLabels, topic, nil, &reply)
 	return reply.Defaults, err
 }
 

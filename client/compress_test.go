@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -185,7 +186,8 @@ func TestCompressedTopicIsReadEveryWay(t *testing.T) {
 		require.Equal(t, jsonValues(75, 100), j.read("t", client.From(protocol.At(75))))
 		require.Equal(t, jsonValues(0, 100), j.group(100))
 		require.Equal(t, jsonValues(0, 100), j.take(100))
-		for f, err := range j.c.Frames(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End)) {
+		for f, err := range raw.Of(j.c).Frames(t.Context(), "t", client.From(protocol.Start),
+			client.Until(protocol.End)) {
 			require.NoError(t, err)
 			require.Zero(t, f.Prelude().Codec)
 		}

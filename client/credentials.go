@@ -58,8 +58,7 @@ func User(name, password string) Option {
 	}
 }
 
-// UserFile is User with the password in the first line of a file, which is read for each connection. The file is
-// UTF-8, or UTF-16 with a byte order mark.
+// UserFile is User with the password in the first line of a file, which is read for each connection.
 func UserFile(name, path string) Option {
 	return func(c *config) error {
 		return setUser(c, name, func() (string, error) {
@@ -85,8 +84,7 @@ func Token(token string) Option {
 	}
 }
 
-// TokenFile is Token with the token in the first line of a file, which is read for each connection. The file is
-// UTF-8, with or without a byte order mark, or UTF-16 with one. Spaces around the token are ignored.
+// TokenFile is Token with the token in the first line of a file, which is read for each connection.
 func TokenFile(path string) Option {
 	return func(c *config) error {
 		c.Credentials.Token = func() (string, error) {

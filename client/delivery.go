@@ -14,17 +14,9 @@ import (
 
 // Delivery is a message that is leased to this consumer until it is settled.
 //
-// Ack, AckWithResult, Then, Batch, Nack, NackIn, Snooze, Release and Dead settle it.
-// Each waits until the settlement is as durable as the
-// topic, and reports whether it took effect. If the connection ends before the answer, the settlement is
-// sent again under the same lease. The first settlement counts, and a second one returns ErrSettled. A
-// settlement that was refused for a reason other than a lost lease, such as a full disk, can be repeated.
-// Otherwise the message is delivered again when its lease expires; see AutoExtend. After a refusal by a
-// limit, it is snoozed shortly before that, so that it uses no attempt.
-//
-// A failed settlement returns a *SettleError. It matches protocol.LeaseLost if the lease had ended,
-// protocol.UnknownOutcome if no answer came, the context's error and cause, or ErrClosed after the
-// loop or Work has ended.
+// Ack, AckWithResult, Then, Batch, Nack, NackIn, Snooze, Release and Dead settle it. Each waits until the settlement is
+// as durable as the topic. The first settlement counts, and a second one returns ErrSettled. A failed one returns a
+// *SettleError; see docs/reference/go.md.
 //
 // A Delivery owns its bytes, which stay valid after it is settled. Its methods are safe for concurrent
 // use as long as its fields are not changed.
@@ -77,8 +69,7 @@ func (d *Delivery) Ack(ctx context.Context) error {
 }
 
 // AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
-// UTF-8 text of at most MaxResultBytes; otherwise nothing is acked. One of more than protocol.MaxResult bytes needs no
-// further right.
+// UTF-8 text of at most MaxResultBytes; otherwise nothing is acked.
 func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 	reason, err := protocol.ResultReason(result)
 	if len(result) > protocol.MaxResult {

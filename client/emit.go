@@ -12,14 +12,8 @@ import (
 //
 //	return d.Emit(ctx, client.Message{Key: d.Key, Value: shipped, Headers: headers})
 //
-// An event without a Topic goes to the job's topic. Unlike a successor of Then, it reaches every queue whose filter wants
-// it, and the job's handle does not follow it. It cannot have an ID or a Partition, and its topic must exist.
-//
-// The job's topic accepts the events although it is full, as HandlerContext describes. A limit costs the job no attempt;
-// see Queue.Work. If require_match refuses an event and the handler returns that error, the job is dead at once.
-// Each event gets the header x-emitted-by, with which traces lead from the job to the event and back.
-//
-// Errors: those of Delivery.AckAndSendAtomic.
+// An event without a Topic goes to the job's topic. Unlike a successor of Then, it reaches every queue whose filter
+// wants it. Its errors are those of AckAndSendAtomic.
 func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
 	return d.endWith(ctx, ending{events: true}, events)
 }
@@ -27,13 +21,9 @@ func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
 // handledTopic is the key of a context's value, which is the topic of HandlerContext.
 type handledTopic struct{}
 
-// HandlerContext marks a context as that of code which handles a message of the topic. The context of a handler of
-// Queue.Work has the mark already; use this in a loop over Queue.Deliveries or a group's batches.
-//
-// Such code holds a part of the topic's backlog, so it could wait for ever at max_backlog. A full partition therefore
-// accepts what any producer publishes to that topic with the context, until handlers have multiplied its backlog by ten,
-// and to at least 1,000 messages. A producer keeps its order, so the messages that it has queued earlier are accepted too:
-// do not share it with a bulk publisher. With SendAtomic, the first message must be for that topic.
+// HandlerContext marks a context as that of code which handles a message of the topic, so that what it publishes there
+// is accepted beyond max_backlog. The context of a handler of Queue.Work has the mark already. See
+// docs/reference/producers.md.
 func HandlerContext(ctx context.Context, topic string) context.Context {
 	if handles(ctx, topic) { // AckAndSend then allocates nothing for it
 		return ctx

@@ -10,16 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
-// FromEnvironment configures the client from the variables that the command line reads, and that millrace cluster
-// prepare writes to client.env:
-//
-//   - MILLRACE_ADDR is the address if that of Open is empty.
-//   - MILLRACE_TLS_CA turns TLS on, and names a PEM file of authorities, or "system". MILLRACE_CLIENT_CERT and
-//     MILLRACE_CLIENT_KEY name the files of a client certificate.
-//   - The login is the first that is set of MILLRACE_TOKEN, MILLRACE_TOKEN_FILE, and MILLRACE_USER with
-//     MILLRACE_PASSWORD_FILE.
-//
-// Empty variables are ignored. The files are read again for each connection, so they can be renewed.
+// FromEnvironment configures the address, TLS and the login from the variables that the command line reads, such as
+// MILLRACE_ADDR and MILLRACE_TOKEN. They are listed in docs/reference/go.md.
 func FromEnvironment() Option {
 	return func(c *config) error {
 		c.defaultAddr = os.Getenv("MILLRACE_ADDR")

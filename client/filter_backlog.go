@@ -9,12 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
-// FilterBacklog ends the ready and retrying jobs that do not match a queue's filter, and returns their number. With dryRun it
-// only counts them. A change of the filter does that by itself, so this is needed only for a queue that got its filter
-// from release 0.9.0 or earlier. It is safe to repeat, and needs the same rights as PurgeSubscription.
-//
-// Errors: protocol.BadRequest if the queue has no filter; protocol.UnknownSubscription. The number covers the
-// partitions that have succeeded.
+// FilterBacklog ends the ready and retrying jobs that do not match a queue's filter, and returns their number. With
+// dryRun it only counts them. See docs/reference/filters.md for when it is needed.
 func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err

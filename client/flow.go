@@ -44,12 +44,8 @@ func (m Message) WithMaxAttempts(n uint16) Message {
 //
 //	return d.Then(ctx, client.Message{Value: packed})
 //
-// A message without a Topic goes to the job's queue, and to no other queue of the topic. In another topic, the handle
-// follows the queue with the same name; see ThenIn. A message cannot have an ID or a Partition. The user needs the right
-// to write to the topics. A limit, such as a full topic, costs the job no attempt; see Queue.Work.
-//
-// Errors: those of Delivery.AckAndSendAtomic; protocol.BadRequest with the reason for a combination that cannot work;
-// TooLarge. Nothing is stored then, and the job can be settled again.
+// A message without a Topic goes to the job's queue, and to no other queue of the topic. See docs/reference/flows.md
+// for other topics, rights, limits and errors.
 func (d *Delivery) Then(ctx context.Context, next ...Message) error {
 	return d.ThenIn(ctx, "", next...)
 }
@@ -60,19 +56,13 @@ func (d *Delivery) ThenIn(ctx context.Context, queue string, next ...Message) er
 }
 
 // Batch acks the job and stores up to MaxParts parts, as Then does. When the last part has ended in any way, the broker
-// adds the callback to the queue, which reads their outcomes with Parts. The job's handle follows the callback.
-//
-// The parts and the callback run in the job's queue and partition. They cannot be delayed, and the callback cannot have
-// a TTL. If a part continues with Then or Batch, the callback waits for the end of that too.
-//
-// Errors: those of Then.
+// adds the callback to the queue, which reads their outcomes with Parts. The job's handle follows the callback. Its
+// errors are those of Then.
 func (d *Delivery) Batch(ctx context.Context, parts []Message, callback Message) error {
 	return d.endWith(ctx, ending{kind: flow.KindBatch}, append(slices.Clip(parts), callback))
 }
 
-// Parts yields the parts of the batch whose callback this is, in their order. It ends after an error.
-//
-// Errors: those of Queue.Parts.
+// Parts is Queue.Parts for the batch whose callback this is.
 func (d *Delivery) Parts(ctx context.Context) iter.Seq2[JobStatus, error] {
 	return d.from.Parts(ctx, JobAt(d.Partition, d.Offset))
 }
@@ -160,9 +150,8 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 	return t.ending.plan.Encode(r, t.topic, route, limit)
 }
 
-// Parts yields the parts of a batch in their order, with their results. The job is the batch's callback, or else the job
-// that returned it. For a part that has continued, the status is that of the current job of its chain. The iterator ends
-// after an error.
+// Parts yields the parts of a batch in their order, with their results. The job is the batch's callback, or else the
+// job that returned it. The iterator ends after an error.
 //
 // Errors: those of Status; protocol.BadRequest for a job without a batch.
 func (q *Queue) Parts(ctx context.Context, job Job) iter.Seq2[JobStatus, error] {

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -33,7 +34,7 @@ func openHandles(t *testing.T, c *client.Client) (n int) {
 	t.Helper()
 	testenv.Sleep(time.Millisecond)
 	var reply adminwire.ConnsReply
-	require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &reply))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &reply))
 	for _, conn := range reply.Items {
 		n += int(conn.Handles)
 	}

@@ -11,14 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
-// AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery.
-// It is not a transaction: if it fails in between or the lease was lost, the message is redelivered and
-// the follow-ups are published twice. An ack of unknown outcome may have taken effect, in which case there
-// is no redelivery. AckAndSendAtomic does both in one transaction.
-//
-// Once a follow-up is stored, the call repeats what a limit refuses for as long as ctx and the lease last.
-// It does not repeat messages against FailOnBacklog or NoRetry, or out of the order of their key. If it gives up,
-// or a follow-up is still in the producer's buffer, the attempt counts, so that MaxAttempts bounds the duplicates.
+// AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery. It is not a
+// transaction: if it fails in between or the lease was lost, the message is redelivered and the follow-ups are
+// published twice. AckAndSendAtomic does both in one transaction.
 //
 // Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {

@@ -18,7 +18,7 @@ func (c *Client) Groups(ctx context.Context) iter.Seq2[protocol.GroupSummary, er
 	name := func(g protocol.GroupSummary) string { return g.Name }
 	return listAfter(protocol.OpGroupList, "", name, func(after string) ([]protocol.GroupSummary, bool, error) {
 		var page protocol.GroupListReply
-		err := c.Ask(ctx, protocol.OpGroupList, "", &protocol.TopicList{After: after}, &page)
+		err := c.link.Ask(ctx, protocol.OpGroupList, "", &protocol.TopicList{After: after}, &page)
 		return page.Items, page.More, err
 	})
 }
@@ -50,7 +50,7 @@ func (c *Client) DescribeGroup(ctx context.Context, name string) (protocol.Group
 	// that does not advance is an error, so that the loop ends.
 	for first, more := true, true; more; first = false {
 		var page protocol.GroupInfo
-		err := c.Ask(ctx, protocol.OpGroupDescribe, name, &ask, &page)
+		err := c.link.Ask(ctx, protocol.OpGroupDescribe, name, &ask, &page)
 		if err == nil && page.More && len(page.Members)+len(page.Partitions) == 0 {
 			err = pagingStuck(protocol.OpGroupDescribe)
 		}
@@ -150,7 +150,7 @@ func (c *Client) DeleteGroup(ctx context.Context, name string) (partitions int, 
 		return 0, err
 	}
 	var answer protocol.GroupDeleted
-	err = c.Ask(ctx, protocol.OpGroupDelete, name, nil, &answer)
+	err = c.link.Ask(ctx, protocol.OpGroupDelete, name, nil, &answer)
 	return int(answer.Partitions), err
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -32,7 +33,7 @@ func TestGroupMemberSurvivesItsOwnLateJoin(t *testing.T) {
 				require.NoError(t, err)
 				late := &protocol.GroupJoin{Member: info.Members[0].Member, Instance: instance, Topics: []string{"t"}}
 				abandoned := open(t, b.Addr())
-				require.NoError(t, abandoned.Ask(ctx, protocol.OpGroupJoin, "g", late, new(protocol.GroupPush)))
+				require.NoError(t, raw.Of(abandoned).Ask(ctx, protocol.OpGroupJoin, "g", late, new(protocol.GroupPush)))
 				require.NoError(t, abandoned.Close())
 				testenv.Sleep(time.Second)
 				share(t, c, 1, 1)

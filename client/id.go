@@ -12,8 +12,7 @@ import (
 // TopicIDWindow sets how long each partition remembers a Message.ID; 0 turns the check off.
 func TopicIDWindow(d time.Duration) TopicOption { return topicDuration(protocol.SettingIDWindow, d) }
 
-// TopicMaxIDs limits the message IDs that each partition remembers. Beyond it, new IDs are refused with
-// protocol.Quota until old ones expire. From the default of 1,000,000 on, only the broker's memory budget limits them.
+// TopicMaxIDs limits the message IDs that each partition remembers; see docs/reference/producers.md.
 func TopicMaxIDs(n int) TopicOption { return topicCount(protocol.SettingMaxIDs, int64(n)) }
 
 // MessageID returns the Message.ID with which the record was published, or "".

@@ -37,9 +37,8 @@ func JobWithTicket(partition uint32, ticket uint64) Job {
 	return Job{lookup: jobwire.Lookup{Partition: partition, Offset: NoOffset, Ticket: ticket}, named: ticket != 0}
 }
 
-// JobWithID names a message by its Message.ID, for as long as the topic's id_window, and after that while it is among
-// the oldest unfinished jobs. A UUID of version 7 that was made just before the publish then finds the finished
-// job too, for as long as the message lasts. Every partition is asked, unless InPartition chooses one.
+// JobWithID names a message by its Message.ID, for at least the topic's id_window. Every partition is asked, unless
+// InPartition chooses one.
 func JobWithID(id string) Job {
 	return Job{lookup: jobwire.Lookup{Partition: protocol.AllPartitions, Offset: NoOffset, ID: id}, named: id != ""}
 }
@@ -134,19 +133,15 @@ type JobStatus struct {
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job; see Job.Follow.
 func (s JobStatus) Ended() bool { return jobwire.Ended(s.State) }
 
-// Status returns the status of a job, for as long as the topic retains it. It needs the right to read the topic, and
-// to describe it for an ID without a partition. It does not create the queue.
+// Status returns the status of a job, for as long as the topic retains it. It does not create the queue.
 //
 // Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have.
 func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 	return q.track(ctx, job, q.c.jobs.Status, q.c.jobs.LoadResult)
 }
 
-// Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
-// cost next to nothing. Once it has found the job, it waits through outages of the
-// broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
-// meanwhile, its state is expired. For a job that was superseded or has been redriven, it waits for the newer one
-// and returns that status. For a job that continues in a flow, it waits for the last step.
+// Wait returns a job's status when it has ended, whether it was acked or not. It follows the job as Job.Follow
+// describes. Once it has found the job, it waits through outages of the broker.
 //
 // Errors: those of Status and of ctx, together with the last status that was seen.
 func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {

@@ -22,22 +22,8 @@ const (
 )
 
 // Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
-// ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
-// at once. For a job that was redriven, the copy is cancelled.
-// A job that replaced this one under Latest is another request, and stays. For a job that continues in a flow, the current
-// step is cancelled, or the unfinished parts and the callback of its batch. That includes dead steps and their redriven
-// copies, so no redrive resumes the flow. If the answer is cancelled, so are all other successors of the flow's jobs, in
-// any topic, with what they have led to. A dead job is cancelled while its letter waits, and a redrive then skips it.
-//
-// A delayed job has not entered any queue yet, so it is cancelled only if no other queue or group would get it.
-// Client.CancelScheduled cancels it for all of them.
-//
-// It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic. The
-// same holds for each successor, and one in another topic needs describe there. Without those rights the
-// successor stays, and the Error of the answer names its topic. After an error, cancel the job again.
-//
-// Errors: those of Status; protocol.BadRequest for a delayed job that others would get, or that shares its ticket and is
-// not named by its ID; UnknownOutcome.
+// ended. It is safe to repeat, so cancel the job again after an error. The context of a running handler ends when its
+// lease is next extended. See docs/reference/queues.md for delayed jobs, flows and rights.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.cancelCurrent(ctx, job)
 	if err != nil || status.State != protocol.StateCancelled {
@@ -176,7 +162,7 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 func (q *Queue) requireSoleReader(ctx context.Context, s *JobStatus) error {
 	topic, name := q.cfg.Topic, q.cfg.Spec.Name
 	var others jobwire.Readers
-	err := q.c.Ask(ctx, protocol.OpOtherReaders, topic, &jobwire.OtherReaders{Partition: s.Partition, Name: name}, &others)
+	err := q.c.link.Ask(ctx, protocol.OpOtherReaders, topic, &jobwire.OtherReaders{Partition: s.Partition, Name: name}, &others)
 	if err != nil || others == (jobwire.Readers{}) {
 		return err
 	}
@@ -200,7 +186,7 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 		op = protocol.OpScheduleCancel
 	}
 	// Bind the request to the present topic and queue, so that it cannot hit others that are created with their names.
-	ctx, err := binding.Observe(ctx, q.c, op, topic, name)
+	ctx, err := binding.Observe(ctx, q.c.link, op, topic, name)
 	if err != nil {
 		return err
 	}
@@ -209,7 +195,7 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 	}
 	if op == protocol.OpMessageCancel {
 		var report jobwire.Report
-		err := q.c.Ask(ctx, op, topic, &jobwire.Selection{Partition: s.Partition, Name: name, Offsets: []uint64{s.Offset}}, &report)
+		err := q.c.link.Ask(ctx, op, topic, &jobwire.Selection{Partition: s.Partition, Name: name, Offsets: []uint64{s.Offset}}, &report)
 		if done := err == nil && len(report.Items) == 1 && report.Items[0].Done; done && s.State == protocol.StateLeased {
 			s.State = protocol.StateCancelled
 		}
@@ -223,7 +209,7 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 	}
 	// Cancel the whole ticket, after checking that no other message shares it.
 	var list protocol.ScheduleListReply
-	err = q.c.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: s.Partition, After: s.Ticket - 1, Limit: 1}, &list)
+	err = q.c.link.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: s.Partition, After: s.Ticket - 1, Limit: 1}, &list)
 	// The ticket no longer waits, and the caller reads the status again.
 	if err != nil || len(list.Items) == 0 || list.Items[0].Index != s.Ticket {
 		return err

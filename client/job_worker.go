@@ -14,21 +14,17 @@ import (
 var ErrNoWorker = errors.New("the queue has no worker")
 
 // RequireWorker makes Status, Wait and Watch fail at once with ErrNoWorker if the job has not ended and Queue.HasWorker
-// is false. They check once, at their start, and return the job's status with the error. The job stays in the queue.
-// A job that has been followed to a later step of its flow is not checked.
+// is false. The job stays in the queue.
 func (j Job) RequireWorker() Job {
 	j.requireWorker = true
 	return j
 }
 
 // HasWorker reports whether the queue has a worker, busy or idle. It is also true while a partition does not answer,
-// because a worker may be connected there. An HTTP or gateway worker that has ended without telling the broker counts for
-// another 30 s. It needs the right to describe the topic and the queue.
-//
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription.
+// because a worker may be connected there.
 func (q *Queue) HasWorker(ctx context.Context) (bool, error) {
 	var reply adminwire.StatusReply
-	if err := q.c.Ask(ctx, protocol.OpSubscriptionActivity, q.cfg.Topic, &protocol.SubscriptionName{Name: q.cfg.Spec.Name}, &reply); err != nil {
+	if err := q.c.link.Ask(ctx, protocol.OpSubscriptionActivity, q.cfg.Topic, &protocol.SubscriptionName{Name: q.cfg.Spec.Name}, &reply); err != nil {
 		return false, err
 	}
 	var figures struct { // a part of activity.Queue, which applications should not have to link

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
-	"github.com/millrace-mq/millrace/internal/distincttime"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -336,7 +336,7 @@ const claimRandom = 16
 // creationTime returns the creation time for a new producer. Of two producers with one name the later one wins, by a
 // claim that is this time with random low bits (see nameClaim). Each result is therefore far enough past the previous
 // one that those bits cannot reverse the order.
-func creationTime() time.Time { return distincttime.Now(2 << claimRandom) }
+func creationTime() time.Time { return concurrent.DistinctTime(2 << claimRandom) }
 
 // onInit handles the response to PRODUCER_INIT on c, which has the producer ID and epoch for numbering. As in onOpen, a
 // retriable error leads to a backoff, and any other error fails the queued messages.

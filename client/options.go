@@ -105,8 +105,7 @@ func Dialer(dial func(ctx context.Context, network, addr string) (net.Conn, erro
 	}
 }
 
-// DialTimeout limits one attempt to connect, including HELLO. With TLS it starts again after the TLS handshake,
-// for which a busy broker makes clients wait. The default is 5 s.
+// DialTimeout limits one attempt to connect. The default is 5 s.
 func DialTimeout(d time.Duration) Option {
 	return func(c *config) error {
 		c.DialTimeout = d
@@ -132,11 +131,8 @@ func RequestTimeout(d time.Duration) Option {
 	}
 }
 
-// SilenceTimeout replaces a connection on which nothing has arrived for d, not even the answer to a ping. This is
-// how a connection that a firewall or NAT dropped silently is detected. The default, which is also the maximum,
-// is 2.5 of the broker's ping intervals: 25 s. Set it to about half of a DeliveryTimeout that is shorter than its
-// default. A large unanswered batch extends d to the time that it takes at 200 KiB/s. A silent node of a
-// cluster is left sooner if another node can take over.
+// SilenceTimeout replaces a connection on which nothing has arrived for d, not even the answer to a ping. The default,
+// which is also the maximum, is 2.5 of the broker's ping intervals: 25 s.
 func SilenceTimeout(d time.Duration) Option {
 	return func(c *config) error {
 		c.SilenceTimeout = d
@@ -144,9 +140,8 @@ func SilenceTimeout(d time.Duration) Option {
 	}
 }
 
-// Backoff sets the range of the jittered exponential delay between retries. The default is 20 ms to 2 s,
-// and the maximum is 1 h. After a broker has refused a TLS handshake because of overload, the next
-// connection waits for one to eight times high.
+// Backoff sets the range of the jittered exponential delay between retries. The default is 20 ms to 2 s, and the
+// maximum is 1 h.
 //
 // This delay applies to the client's own connections and requests. [RetryBackoff] sets the delay before a queue
 // delivers a failed job again.
@@ -255,10 +250,9 @@ func newProducerConfig(opts []ProducerOption) (producerConfig, error) {
 	return c, errors.Join(errs...)
 }
 
-// ProducerName gives the producer a persistent name of 1 to 200 bytes. From its first message in a
-// partition, earlier producers with the name get protocol.Fenced there. Use it when only one instance may
-// publish and the previous one might still be alive. By default a producer has no name and fences no
-// other. The broker remembers up to 10,000 producers per partition, each for 7 idle days.
+// ProducerName gives the producer a persistent name of 1 to 200 bytes. From its first message in a partition, earlier
+// producers with the name get protocol.Fenced there. Use it when only one instance may publish and the previous one
+// might still be alive.
 //
 // [Name] only labels the client in the broker's logs.
 func ProducerName(name string) ProducerOption {
@@ -289,10 +283,7 @@ func Unnumbered() ProducerOption {
 	}
 }
 
-// Linger waits up to d for more messages before sending a batch to an idle partition. With the default of
-// 0, a message is sent immediately if nothing is in flight for its partition, and is otherwise batched
-// until a response arrives or the batch is large enough. If responses take over a millisecond, a lightly
-// loaded producer batches only for about a quarter of that time.
+// Linger waits up to d for more messages before sending a batch to an idle partition. The default is 0.
 func Linger(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.linger = d
@@ -303,9 +294,8 @@ func Linger(d time.Duration) ProducerOption {
 	}
 }
 
-// BatchBytes limits the size of a batch, and of a run of batches. The maximum is 4 MiB, and a larger
-// message is sent by itself. Without this option a batch has at most 256 KiB, and runs grow from that size
-// to 4 MiB if a long round trip or a slow flush would otherwise limit the rate.
+// BatchBytes limits the size of a batch, and of a run of batches. The maximum is 4 MiB, and a larger message is sent by
+// itself.
 func BatchBytes(n int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.batchBytes, c.runBytes = n, n
@@ -327,15 +317,8 @@ func BatchRecords(n int) ProducerOption {
 	}
 }
 
-// MaxBuffered limits the producer's pending messages and their bytes; the last accepted message may exceed
-// the byte limit. The default is 1,048,576 messages and 8 MiB, and the maximum is 8,388,607 messages and
-// 512 GiB. A larger buffer covers longer broker pauses, or more than 8 MiB in flight. Otherwise it is not
-// faster, because the buffered data falls out of the CPU caches.
-//
-// Bytes are counted before compression. So the default grows to the bytes that are acknowledged per second
-// for topics with protocol.CompressionLZ4 and without max_backlog, at most 32 MiB. It grows less with a
-// DeliveryTimeout below 30 s. All topics of the producer share the buffer. If one suddenly slows down, a
-// larger buffer takes longer to drain. MaxBuffered sets a fixed size.
+// MaxBuffered limits the producer's pending messages and their bytes before compression. The default is 1,048,576
+// messages and 8 MiB. See docs/reference/go.md for when a larger buffer helps.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxRecords, c.maxBytes, c.maxBytesLZ4 = records, bytes, bytes
@@ -369,9 +352,8 @@ func Durable(level protocol.Level) ProducerOption {
 	}
 }
 
-// DeliveryTimeout limits how long a message waits without progress, including retries. The default is 30 s.
-// It counts from the first message of a batch, and starts again whenever the broker stores messages that are
-// ahead of it, in its partition or on its connection. To limit the whole time, pass a context to Send or Close.
+// DeliveryTimeout limits how long a message waits without progress, including retries. The default is 30 s. To limit
+// the whole time, pass a context to Send or Close.
 func DeliveryTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.timeout = d
@@ -379,10 +361,8 @@ func DeliveryTimeout(d time.Duration) ProducerOption {
 	}
 }
 
-// MaxInFlight limits the unacknowledged runs of batches per partition. The default is 16, which at 64 to
-// 256 KiB each covers the round trip of a fast network. Idempotent producers, the default, use at most 5,
-// because the broker remembers that many. Messages that arrive meanwhile make the next runs larger; see
-// [BatchBytes].
+// MaxInFlight limits the unacknowledged runs of batches per partition. The default is 16, of which an idempotent
+// producer uses at most 5.
 //
 // This option is for producers. For queues, see [Prefetch] and [KeyInFlight].
 func MaxInFlight(runs int) ProducerOption {
@@ -417,22 +397,6 @@ func ShareTickets() ProducerOption {
 
 // ReadOption configures a reader. The iterator yields an invalid option as its only error.
 type ReadOption func(*reader.Config) error
-
-func newReadConfig(topic string, opts []ReadOption) (*reader.Config, error) {
-	c := &reader.Config{Topic: topic, From: protocol.Start, Credit: 8 << 20}
-	var errs []error
-	for _, o := range opts {
-		errs = append(errs, o(c))
-	}
-	if c.Bounded && c.CaughtUp != nil {
-		errs = append(errs, &protocol.Error{Code: protocol.BadRequest,
-			Detail: "OnCaughtUp cannot be used with Until, which ends the loop instead of following the topic"})
-	}
-	if err := errors.Join(errs...); err != nil {
-		return nil, err
-	}
-	return c, protocol.ValidTopic(topic)
-}
 
 // From starts at a position, resolved in each partition; default protocol.Start.
 //

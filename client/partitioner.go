@@ -3,18 +3,16 @@ package client
 import "github.com/millrace-mq/millrace/protocol"
 
 // TopicKeyHash sets the hash by which every interface chooses the partition of a key. Changing it moves keys to other
-// partitions, and running producers follow within 5 s.
+// partitions.
 //
 // [KeyHash] overrides it for one producer.
 func TopicKeyHash(h protocol.KeyHash) TopicOption {
 	return topicValue(protocol.SettingKeyHash, uint64(h))
 }
 
-// KeyHash sets the function by which a producer chooses the partition of a key: hash(key) mod partitions. It replaces
-// the topic's key_hash, in transactions too. All producers of a topic must choose alike, or a key's messages lose their
-// order. hash is called concurrently, and must not keep the key.
-//
-// Murmur2 agrees with most Kafka clients, and crc32.ChecksumIEEE with librdkafka for keys that are not empty.
+// KeyHash sets the function by which a producer chooses the partition of a key: hash(key) mod partitions. All producers
+// of a topic must choose alike, or a key's messages lose their order. hash is called concurrently, and must not keep
+// the key.
 //
 // This option affects one producer. [TopicKeyHash] sets the hash for all producers of a topic.
 func KeyHash(hash func(key []byte) uint32) ProducerOption {

@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// TopicMaxBacklog limits the messages that wait for the topic's slowest subscription or group; 0 means no limit. Each
-// partition gets an equal share. A full partition refuses publishes, which producers retry until DeliveryTimeout.
+// TopicMaxBacklog limits the messages that wait for the topic's slowest subscription or group; 0 means no limit.
+// Producers wait at the limit.
 func TopicMaxBacklog(messages int64) TopicOption {
 	return topicCount(protocol.SettingMaxBacklog, messages)
 }
@@ -26,9 +26,7 @@ func FailOnBacklog() ProducerOption {
 }
 
 // WaitOnBacklog lets a producer slow to the pace of the topic's consumers. For a message that waits because of
-// max_backlog, DeliveryTimeout starts again whenever the topic's backlog changes; without the right to call
-// Client.Backlog, only the partitions that refuse this producer count. So does the wait for room in the buffer.
-// Keep DeliveryTimeout above 2 s, the longest pause between two retries.
+// max_backlog, DeliveryTimeout starts again whenever the topic's backlog changes.
 func WaitOnBacklog() ProducerOption {
 	return func(c *producerConfig) error {
 		c.waitOnBacklog = true
@@ -140,8 +138,6 @@ func IsBacklogFull(err error) bool {
 }
 
 // Backlog measures a topic's backlog as max_backlog counts it, also if the topic has no limit.
-//
-// Errors: protocol.UnknownTopic.
 func (c *Client) Backlog(ctx context.Context, topic string) (b protocol.Backlog, err error) {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return b, err
@@ -153,18 +149,13 @@ func (c *Client) Backlog(ctx context.Context, topic string) (b protocol.Backlog,
 	return b, err
 }
 
-// PauseSubscription stops the leasing of a subscription's messages, in all partitions, until ResumeSubscription.
-// Consumers stay connected, and can settle and extend what they hold. The pause is durable, and changing the
-// subscription's settings does not end it. DescribeSubscription reports it in Spec.Settings.Paused.
-//
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription.
+// PauseSubscription stops the leasing of a subscription's messages until ResumeSubscription. DescribeSubscription
+// reports it in Spec.Settings.Paused.
 func (c *Client) PauseSubscription(ctx context.Context, topic, name string) error {
 	return c.setPaused(ctx, protocol.OpSubscriptionPause, topic, name)
 }
 
 // ResumeSubscription ends a pause. It does nothing if the subscription is not paused.
-//
-// Errors: those of PauseSubscription.
 func (c *Client) ResumeSubscription(ctx context.Context, topic, name string) error {
 	return c.setPaused(ctx, protocol.OpSubscriptionResume, topic, name)
 }
@@ -174,5 +165,5 @@ func (c *Client) setPaused(ctx context.Context, op protocol.Opcode, topic, name 
 	if err := errors.Join(protocol.ValidTopic(topic), protocol.ValidGroup(name)); err != nil {
 		return err
 	}
-	return c.Ask(ctx, op, topic, &protocol.SubscriptionName{Name: name}, nil)
+	return c.link.Ask(ctx, op, topic, &protocol.SubscriptionName{Name: name}, nil)
 }

@@ -21,26 +21,12 @@ import (
 
 // Producer publishes messages. It is safe for concurrent use.
 //
-// A producer is idempotent. It numbers its batches in each partition, and after a lost connection or a
-// broker restart it sends unacknowledged ones again until DeliveryTimeout. The broker stores each once,
-// and answers a duplicate with the original offset (Ack.Duplicate). After the timeout, sent messages fail
-// with protocol.UnknownOutcome and the partition's numbering restarts. With Unnumbered a retried message
-// may be stored twice, and NoRetry never retries.
+// A producer is idempotent: it sends unacknowledged batches again until DeliveryTimeout, and the broker stores each
+// once. The messages of a partition are stored and acknowledged in the order in which they were passed in, also across
+// reconnects and errors.
 //
-// The messages of a partition are stored and acknowledged in the order in which they were passed in, also
-// across reconnects and errors.
-//
-// Every topic is polled each 5 s, so new partitions and limits apply within that time. A key may move to
-// another partition then; its later messages can overtake earlier ones.
-//
-// Of two producers with one ProducerName, the later fences the earlier in each partition that it publishes
-// to. A producer that got protocol.Fenced accepts no more messages for any partition.
-//
-// Callbacks run one at a time on a goroutine of the producer, in order per partition, with no lock held.
-// The exception is a message that fails: its callback can run before those of earlier messages.
-// They may use the producer but must not wait for it: Flush and Close would deadlock, and so would Send if
-// the buffer is full. Async returns ErrBufferFull after DeliveryTimeout at the latest. A message counts
-// toward MaxBuffered until its callback returns.
+// Callbacks run one at a time on a goroutine of the producer. They may use the producer but must not wait for it: Flush
+// and Close would deadlock, and so would Send if the buffer is full. See docs/reference/go.md for their order.
 type Producer struct {
 	// immutable
 	c                *Client
@@ -240,8 +226,7 @@ func (p *Producer) await(ctx context.Context, w *waiter, topic string, partition
 // The producer takes the records without copying them, and leaves b empty and ready to refill. If
 // AsyncBatch returns an error, b is unchanged.
 //
-// Errors: those of Async; BadRequest for an empty batch. If a message exceeds the topic's size limit or violates its
-// schema, the broker refuses the whole batch.
+// Errors: those of Async; BadRequest for an empty batch.
 func (p *Producer) AsyncBatch(topic string, partition uint32, b *Batch, done func(Ack, error)) error {
 	ctx := context.Background()
 	waiting, err := p.interceptBatch(ctx, topic, b)
@@ -488,10 +473,8 @@ func (p *Producer) flushQueued() writer {
 	return byCaller
 }
 
-// Close stops accepting messages, sends the buffered ones and waits for their outcomes. If ctx ends first,
-// the rest are reported as not sent or of unknown outcome. Every callback has returned when Close does.
-// The producer's handles in the broker are released. So is its place among a partition's producers, if the
-// broker has answered every attempt; Close waits up to 250 ms to write that, and not for an answer.
+// Close stops accepting messages, sends the buffered ones and waits for their outcomes. If ctx ends first, the rest are
+// reported as not sent or of unknown outcome. Every callback has returned when Close does.
 //
 // It returns an *UndeliveredError for messages that were still pending, or that failed earlier without a
 // callback. Later calls return the same result.

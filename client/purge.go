@@ -9,14 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
-// PurgeSubscription durably settles a subscription's ready, leased and retrying messages in all partitions, and returns
-// their number. They count as expired, get no dead letter, and stay in the topic and in other subscriptions. Settling
-// one of them later fails with protocol.LeaseLost. Delayed messages that are not due yet are kept, and so are
-// messages that are published after the call has reached the broker.
-//
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.UnknownOutcome; the code of the first partition
-// that failed, with the number purged in the others.
-// The request is not repeated after an unknown outcome, because that would also purge newer messages.
+// PurgeSubscription durably discards a subscription's ready, leased and retrying messages, and returns their number.
+// They get no dead letter. If a partition fails, the number is that of the others. See docs/reference/queues.md.
 func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (purged uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err

@@ -22,9 +22,8 @@ type Queue struct {
 	cfg queue.Config
 }
 
-// Queue returns a Queue for a subscription of a topic. It sends nothing: the topic and subscription are
-// created, unless NoCreate is set, when a consumer starts. If the subscription exists with settings other
-// than those in opts, the consumer fails with protocol.Exists; Ensure changes them.
+// Queue returns a Queue for a subscription of a topic. It sends nothing: the topic and subscription are created, unless
+// NoCreate is set, when a consumer starts.
 //
 // Errors: BadName and all invalid options, joined.
 func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue, error) {
@@ -41,12 +40,9 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 	return q, nil
 }
 
-// Ensure creates the subscription, or changes the settings that the queue's options name if it exists. Call it
-// before Work or Deliveries in a program that owns those settings. With Revision or Complete, the settings that no
-// option names return to their defaults; otherwise they keep their values. BeginAt applies only to a new subscription. A
-// missing topic is created unless NoCreate is set. A new filter also ends the waiting jobs that do not match.
-//
-// Errors: those of AlterSubscription; protocol.UnknownSubscription with NoCreate.
+// Ensure creates the subscription, or changes the settings that the queue's options name if it exists. Call it before
+// Work or Deliveries in a program that owns those settings. With Revision or Complete, the settings that no option
+// names return to their defaults. A missing topic is created unless NoCreate is set.
 func (q *Queue) Ensure(ctx context.Context) (protocol.SubscriptionInfo, error) {
 	if q.cfg.NoCreate {
 		if info, err := q.c.DescribeSubscription(ctx, q.cfg.Topic, q.cfg.Spec.Name); err != nil {
@@ -85,25 +81,11 @@ func (c *Client) autoCreate(ctx context.Context, topic string) error {
 //		err = d.Ack(ctx)
 //	}
 //
-// A delivery stays valid, and may be settled later from any goroutine. At most Prefetch deliveries, 16 by
-// default, are unsettled at a time; one whose lease expires stops counting. Within that limit the loop is
-// served like one worker of Work: by default, messages are fetched ahead only while the loop is fast
-// enough to start them soon. A loop that is faster than the broker's disk needs a larger Prefetch.
-// Memory use is the prefetched messages plus at most 3 MiB or three messages.
+// A delivery may be settled later from any goroutine, until the loop ends. At most Prefetch deliveries, 16 by default,
+// are unsettled at a time. Lost connections and transient errors are retried.
 //
-// A loop that collects deliveries may fail them together. So while it holds an unsettled retry, it gets no
-// message on its last attempt, for up to 5 s. WorkMany collects deliveries, and also isolates a bad one.
-//
-// When the loop ends, messages that it has not received are released without using an attempt, and pending
-// settlements are awaited, both for up to DrainTimeout. Unsettled deliveries are not awaited: they are
-// redelivered, and settling them later returns ErrClosed.
-//
-// Lost connections and transient errors are retried, and the deliveries that the loop has received keep
-// their leases. New partitions are picked up within 15 s.
-//
-// The loop may continue after a *CorruptError, whose messages were nacked. Other errors end the iterator:
-// the context's error, ErrClosed, protocol.UnknownSubscription (it was removed, or is missing with
-// NoCreate), protocol.UnknownTopic, protocol.Exists (it has other settings), protocol.UnknownPartition.
+// The loop may continue after a *CorruptError, whose messages were nacked. Other errors end the iterator; see
+// docs/reference/go.md.
 func (q *Queue) Deliveries(ctx context.Context) iter.Seq2[*Delivery, error] {
 	return func(yield func(*Delivery, error) bool) {
 		for d, err := range queue.Deliveries(ctx, q.c.peer, &q.cfg) {

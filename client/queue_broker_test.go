@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -246,7 +247,7 @@ func TestQueueConsumesNewPartitions(t *testing.T) {
 		require.Zero(t, (<-got).Partition)
 		handles := func() (connections int, n uint32) {
 			var page adminwire.ConnsReply
-			require.NoError(t, c.Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &page))
+			require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpConns, "", &adminwire.ConnsList{}, &page))
 			for _, one := range page.Items {
 				n += one.Handles
 			}
@@ -446,7 +447,7 @@ func BenchmarkQueueAck(b *testing.B)        { benchmarkQueue(b, -1) }
 func BenchmarkQueueWork8(b *testing.B)      { benchmarkQueue(b, 8) }
 func BenchmarkQueueWork8Wide(b *testing.B)  { benchmarkQueue(b, 8, client.Prefetch(1000)) }
 func BenchmarkQueueNotBatched(b *testing.B) {
-	benchmarkQueue(b, 0, client.Prefetch(1000), client.NoSettleBatching())
+	benchmarkQueue(b, 0, client.Prefetch(1000), raw.NoSettleBatching())
 }
 
 // A topic may have 1,024 partitions, and more may wait in them than a client holds before it was answered for the last.

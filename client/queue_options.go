@@ -17,10 +17,8 @@ import (
 
 // QueueOption configures a Queue. Client.Queue returns the errors of all invalid options, joined.
 //
-// Options that describe the subscription (Subscriber, BeginAt, Match, Visibility, MaxAttempts, RetryBackoff,
-// RetryJitter, Ordered, StrictLanes, LeaseCommitted, DeadExpired, DeadLetters, NoDeadLetters,
-// DisconnectTimeout) apply when it is created. If it exists with other settings, consumers fail with
-// protocol.Exists; see Queue.Ensure.
+// Options that describe the subscription, such as Match, Visibility and MaxAttempts, apply when it is created. If it
+// exists with other settings, consumers fail with protocol.Exists; see Queue.Ensure.
 type QueueOption func(*queue.Config) error
 
 // QueueHooks report failures. They are called on a goroutine of the consumer with no lock held. They
@@ -148,9 +146,8 @@ func BeginAt(pos protocol.Position) QueueOption {
 //
 //	client.Match("type=order.refunded,payment.*")
 //
-// Each of up to 1,024 values is exact, or a prefix that ends in *. Other messages are never delivered, and use no rate, key
-// or attempt. With protocol.NoFilter, Queue.Ensure removes the filter.
-// Client.Queue logs a warning if a value looks like another broker's wildcard.
+// Each value is exact, or a prefix that ends in *. With protocol.NoFilter, Queue.Ensure removes the filter. See
+// docs/reference/filters.md.
 func Match(pattern string) QueueOption {
 	return func(c *queue.Config) error {
 		if pattern == "" {
@@ -169,9 +166,8 @@ func Visibility(d time.Duration) QueueOption { return durationSetting(protocol.S
 // maximum is 255, and 0 means no limit.
 func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAttempts, n) }
 
-// Rate limits the deliveries to all workers together to n for each period, spread evenly over time.
-// It ranges from one a day to a million a second; n = 0 means no limit.
-// The rate is rounded down to a whole number for each day; Client.Queue logs a warning if that takes away more than 1%.
+// Rate limits the deliveries to all workers together to n for each period, spread evenly over time. It ranges from one
+// a day to a million a second; n = 0 means no limit.
 func Rate(n int, period time.Duration) QueueOption {
 	return rateSetting(protocol.SettingRate, n, period)
 }
@@ -228,14 +224,14 @@ func Latest() QueueOption { return setting(protocol.SettingLatest, 1) }
 // Quiet delays a message until its key has had no new one for d, but by at most ten such periods. It needs Latest.
 func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.SettingQuiet, d) }
 
-// Retain counts the topic's retention from the end of each job, so that it spares unsettled messages and recent results.
-// That is the default, except in SQS queues and share groups. The topic's size limit and times to live still apply.
+// Retain counts the topic's retention from the end of each job, so that it spares unsettled messages and recent
+// results. That is the default.
 //
 // [TopicRetention] sets the retention itself.
 func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 
-// NoRetain lets the topic's retention remove the queue's unfinished jobs, without a dead letter unless DeadExpired is set.
-// It is for a queue whose old messages have no value, such as updates of a cache. By default, jobs stay until they end.
+// NoRetain lets the topic's retention remove the queue's unfinished jobs, without a dead letter unless DeadExpired is
+// set.
 func NoRetain() QueueOption { return setting(protocol.SettingRetain, 0) }
 
 // BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight and
@@ -243,8 +239,7 @@ func NoRetain() QueueOption { return setting(protocol.SettingRetain, 0) }
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // InheritKey gives every successor, part or callback without a key the key of the job that returned it. That is the
-// default, except for the parts of a batch in a queue with Ordered. Steps in other topics
-// inherit nothing. It cannot be combined with Latest.
+// default, with the exceptions in docs/reference/flows.md.
 func InheritKey() QueueOption { return setting(protocol.SettingInheritKey, 1) }
 
 // NoInheritKey leaves a step without a key unless it names one, so that Fair and KeyInFlight do not count it as its job's
@@ -314,14 +309,9 @@ func Holder(name string) QueueOption {
 	}
 }
 
-// Prefetch fixes how many messages of one Deliveries or Work may be leased and not settled, over
-// all partitions; at most 100,000, and for Work at least one for each worker. Without it the number
-// adapts to the handler (see Queue.Work), up to 16 for Deliveries. The broker leases a consumer no
-// more in a partition than the subscription's consumer_in_flight, 1,000 by default.
-//
-// With a fixed number, messages stay here however long they wait for a handler. Meanwhile no other
-// consumer gets them, a message of a higher lane waits after them, and they lose an attempt if the
-// process is killed. A message on its last attempt is never prefetched.
+// Prefetch fixes how many messages of one Deliveries or Work may be leased and not settled, over all partitions; at
+// most 100,000, and for Work at least one for each worker. Without it the number adapts to the handler. See
+// docs/reference/go.md for the costs of a fixed number.
 func Prefetch(n int) QueueOption {
 	return func(c *queue.Config) error {
 		c.Prefetch = n
@@ -345,17 +335,8 @@ func QueuePartition(n uint32) QueueOption {
 	}
 }
 
-// AutoExtend limits how long the lease of an unsettled delivery is extended, after the handler or loop received
-// it. By default there is no limit, and 0 turns extensions off. A lease is extended whenever half of the visibility
-// has passed. Prefetched messages are released, without using an attempt, once no delivery was received for limit
-// or 10 min, whichever is shorter.
-//
-// While the broker cannot be reached, the handler goes on. Afterwards the delivery keeps its attempt, unless
-// another consumer has taken the message.
-//
-// After a settlement has failed, the lease is extended only while the delivery's handler is still running
-// or the settlement is repeated at least once per half of the visibility.
-// When the lease expires, the message is delivered again.
+// AutoExtend limits how long the lease of an unsettled delivery is extended, after the handler or loop received it. By
+// default there is no limit, and 0 turns extensions off.
 func AutoExtend(limit time.Duration) QueueOption {
 	return func(c *queue.Config) error {
 		c.Extend = limit
@@ -379,9 +360,8 @@ func DrainTimeout(d time.Duration) QueueOption {
 // to 2^31-1. Other values are ignored.
 const TimeoutHeader = queue.TimeoutHeader
 
-// HandlerTimeout sets the deadline of each handler's context in Work. A job that runs past it is nacked with the reason
-// "timed out after …", whatever its handler returns. Until then its lease is extended, also beyond the limit of
-// AutoExtend, unless that is 0. The default, 0, means no timeout.
+// HandlerTimeout sets the deadline of each handler's context in Work. A job that runs past it is nacked, whatever its
+// handler returns. The default, 0, means no timeout.
 func HandlerTimeout(d time.Duration) QueueOption {
 	return func(c *queue.Config) error {
 		c.Timeout = d
@@ -413,15 +393,6 @@ func WithQueueHooks(h QueueHooks) QueueOption {
 		if h.LeaseLost != nil {
 			c.Lost = func(d *queue.Delivery, err error) { h.LeaseLost(deliveryOf(d), err) }
 		}
-		return nil
-	}
-}
-
-// NoSettleBatching sends one pipelined SETTLE request per message instead of batching them. It is slower,
-// and exists for benchmarks that compare brokers message by message.
-func NoSettleBatching() QueueOption {
-	return func(c *queue.Config) error {
-		c.Single = true
 		return nil
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -665,7 +666,7 @@ func TestSettleMergesAdjacentMessagesOfALease(t *testing.T) {
 func TestSettleIsSentSinglyWithNoSettleBatching(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
-		conn, m, r := consume(t, s, client.NoSettleBatching())
+		conn, m, r := consume(t, s, raw.NoSettleBatching())
 		conn.Lease(m.Subscription, []protocol.Grant{grant(7, 0, 10, 1)}, clienttest.Stored(0, "0", "1", "2", "3", "4", "5", "6", "7", "8", "9"))
 		for range 10 {
 			require.NoError(t, r.delivery(t).AckAsync(nil))

@@ -33,7 +33,7 @@ import (
 // protocol.LostSuffix (also if offsets that were read now hold other messages), *CorruptError, and
 // protocol.Unsupported for an unknown codec.
 func (c *Client) Read(ctx context.Context, topic string, opts ...ReadOption) iter.Seq2[*Record, error] {
-	cfg, err := newReadConfig(topic, opts)
+	cfg, err := reader.NewConfig(topic, opts)
 	if err != nil {
 		return func(yield func(*Record, error) bool) { yield(nil, err) }
 	}
@@ -62,18 +62,4 @@ func IncludeQueueOnly() ReadOption {
 // OffsetsWithDeleted is Offsets over the archive and the log together, as IncludeDeleted reads them.
 func (c *Client) OffsetsWithDeleted(ctx context.Context, topic string, pos protocol.Position, partitions ...uint32) ([]protocol.PartitionOffsets, error) {
 	return c.offsets(ctx, topic, protocol.OffsetsHistory, pos, partitions)
-}
-
-// Frames yields the whole frames of one partition (OfPartition; default 0) that hold records between From
-// and Until, for tools that decode frames themselves. The first frame may start before From and the last
-// may end after Until. MaxRecords stops after the frame that reaches it. Control records are omitted, and
-// LZ4, DEFLATE and Kafka batches are yielded decompressed. A frame is valid until the next iteration. Otherwise
-// Frames behaves like Read.
-func (c *Client) Frames(ctx context.Context, topic string, opts ...ReadOption) iter.Seq2[protocol.Frame, error] {
-	cfg, err := newReadConfig(topic, opts)
-	if err != nil {
-		return func(yield func(protocol.Frame, error) bool) { yield(nil, err) }
-	}
-	cfg.One = true
-	return reader.Frames(ctx, c.peer, cfg)
 }

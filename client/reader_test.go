@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -665,14 +666,15 @@ func TestFramesAreWhole(t *testing.T) {
 		c := open(t, testenv.Start(t).Addr())
 		stream(t, c, 10)
 		var spans []string
-		for f, err := range c.Frames(within(t), "t", client.From(protocol.At(150)), client.Until(protocol.At(420))) {
+		for f, err := range raw.Of(c).Frames(within(t), "t", client.From(protocol.At(150)),
+			client.Until(protocol.At(420))) {
 			require.NoError(t, err)
 			base, end := f.Span()
 			spans = append(spans, fmt.Sprintf("%d-%d", base, end))
 		}
 		require.Equal(t, []string{"100-200", "200-300", "300-400", "400-500"}, spans)
 		n := 0
-		for _, err := range c.Frames(within(t), "t", client.MaxRecords(250)) {
+		for _, err := range raw.Of(c).Frames(within(t), "t", client.MaxRecords(250)) {
 			require.NoError(t, err)
 			n++
 		}

@@ -158,7 +158,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
 	r.groups = make(map[[2]string]error)
 	r.keysInFlight = make(map[string]*Producer)
-	r.cancelled = jobtrack.NewRedriveChecker(c, time.Now)
+	r.cancelled = jobtrack.NewRedriveChecker(c.link, time.Now)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
@@ -865,7 +865,7 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 		t.partitions = uint64(len(info.Partitions))
 		if t.err == nil {
 			var err error
-			t.schema, err = schemawire.FetchEnforced(ctx, r.c, topic)
+			t.schema, err = schemawire.FetchEnforced(ctx, r.c.link, topic)
 			// Only a dry run depends on the schema. In a real run the broker validates the copies.
 			if r.o.DryRun {
 				t.err = err

@@ -17,7 +17,7 @@ func (r *redrive) whyUntried(ctx context.Context) string {
 		Diagnosis string    `json:"diagnosis"`
 		Refusal   *struct{} `json:"refusal"`
 	}
-	err := r.c.Ask(ctx, protocol.OpSubscriptionActivity, r.topic, &protocol.SubscriptionName{Name: DeadLetterSubscription}, &reply)
+	err := r.c.link.Ask(ctx, protocol.OpSubscriptionActivity, r.topic, &protocol.SubscriptionName{Name: DeadLetterSubscription}, &reply)
 	if err == nil {
 		err = json.Unmarshal([]byte(reply.JSON), &queue)
 	}

@@ -26,10 +26,9 @@ func TopicReplicaAck(a protocol.ReplicaAck) TopicOption {
 	return topicValue(protocol.SettingReplicaAck, uint64(a))
 }
 
-// OnLostSuffix sets a function that is called when a partition with TopicReplicaAck(protocol.ReplicaAckLeader) may have
-// lost messages that it acknowledged to this producer. err matches protocol.LostSuffix. The producer finds out with
-// its next message to the partition, and continues; it does not send acknowledged messages again. f runs like the
-// callback of Async. Without it, the next Flush or Close returns err.
+// OnLostSuffix sets a function that is called when a partition with protocol.ReplicaAckLeader may have lost messages
+// that it acknowledged to this producer. f runs like the callback of Async. Without it, the next Flush or Close returns
+// err.
 func OnLostSuffix(f func(topic string, partition uint32, err error)) ProducerOption {
 	return func(c *producerConfig) error {
 		c.onLost = nil

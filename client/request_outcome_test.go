@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
@@ -33,7 +34,7 @@ func TestRefusalIsReportedOnlyIfNoAttemptCanTakeEffect(t *testing.T) {
 				go func() {
 					cl, err := client.Open(t.Context(), script.Addr(), client.Dialer(memnet.Dial))
 					if err == nil {
-						err = errors.Join(cl.Ask(t.Context(), c.op, "t", nil, nil), cl.Close())
+						err = errors.Join(raw.Of(cl).Ask(t.Context(), c.op, "t", nil, nil), cl.Close())
 					}
 					done <- err
 				}()

@@ -11,9 +11,8 @@ import (
 )
 
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
-// they change, so that an older instance of the program cannot undo them. It implies Complete. If the queue has a higher
-// revision, Ensure changes nothing and logs a warning, and consumers accept the queue as it is. The result of Ensure has
-// the number in force as protocol.SettingRevision.
+// they change, so that an older instance of the program cannot undo them. It implies Complete. See
+// docs/reference/revisions.md.
 func Revision(n uint64) QueueOption {
 	return func(c *queue.Config) error {
 		if err := settingrules.CheckRevision(n); err != nil {

@@ -31,16 +31,9 @@ type Rewound struct {
 	Truncated bool
 }
 
-// RewindQueue makes a queue deliver its messages from a position again, through its present filter. Workers stay
-// connected. In each partition, the running jobs end first, and no other job starts until then. Unfinished jobs get all
-// their attempts back. They stay in the queue, except those from the position on that the filter does not match. The
-// replayed messages do not count toward max_backlog. [Client.WithdrawRewind] ends a rewind early.
-//
-// It checks all partitions before it changes any. If one fails after that, the result has the others, and the error
-// names the partitions for which to repeat the call.
-//
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.OffsetOutOfRange; protocol.BadRequest for the
-// queues of dead letters, SQS and share groups; protocol.Fenced if another rewind came first; protocol.UnknownOutcome.
+// RewindQueue makes a queue deliver its messages from a position again, through its present filter. If some partitions
+// fail, the result has the others, and the error names those for which to repeat the call. See
+// docs/reference/rewind.md.
 func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
 	if err := protocol.ValidGroup(r.Queue); err != nil {
 		return nil, err

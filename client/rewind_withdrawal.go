@@ -24,13 +24,8 @@ type WithdrawnRewind struct {
 	Messages  uint64 // the finished jobs that were waiting for their replay, and will not run again
 }
 
-// WithdrawRewind ends the rewinds of a queue early. One that waits for running jobs is cancelled. The finished jobs that a
-// replay has not delivered yet leave the queue, and have their earlier status again. Leased, unfinished and new jobs stay.
-//
-// It is safe to repeat, and changes nothing in a queue without a rewind. If some partitions fail, the result has the others.
-//
-// Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.Throttled while the queue still reads the messages of
-// the replay; protocol.Fenced if a newer rewind came first; protocol.UnknownOutcome.
+// WithdrawRewind ends the rewinds of a queue early. It is safe to repeat. If some partitions fail, the result has the
+// others. See docs/reference/rewind.md.
 func (c *Client) WithdrawRewind(ctx context.Context, w RewindWithdrawal) ([]WithdrawnRewind, error) {
 	if err := protocol.ValidGroup(w.Queue); err != nil {
 		return nil, err

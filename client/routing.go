@@ -10,11 +10,8 @@ import (
 // This file moves each pipeline, which sends a producer's messages to one partition, to the connection of the
 // partition's leader. It also steers messages without a key away from partitions that have no leader.
 
-// Routing sets whether the client connects to the addresses that the nodes of a cluster advertise. With routing,
-// producers, readers and queue consumers talk to each partition's leader, and the client fails over to nodes that Open was
-// not given. Without it, or where an advertised address is unreachable, the client's node forwards its traffic.
-//
-// Routing is on by default, and off by default with Dialer. It has no effect on a standalone broker.
+// Routing sets whether the client connects to the addresses that the nodes of a cluster advertise, to talk to each
+// partition's leader. It is on by default, and off by default with Dialer.
 func Routing(on bool) Option {
 	return func(c *config) error {
 		c.routing = &on

@@ -74,21 +74,14 @@ func (c *Client) ScheduleStats(ctx context.Context, topic string) (s ScheduleSta
 	return s, nil
 }
 
-// CancelScheduled cancels the delayed message with the given ticket. True means that it will never be
-// delivered, and the cancellation is as durable as the topic. False means that it was already released or
-// cancelled, or never existed.
-//
-// The request is retried after a lost connection. If the retry finds nothing, it returns
-// protocol.UnknownOutcome; a Trace of the ticket shows what happened.
+// CancelScheduled durably cancels the delayed message with the given ticket. True means that it will never be
+// delivered. False means that it was already released or cancelled, or never existed.
 func (c *Client) CancelScheduled(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
 	return c.reschedule(ctx, protocol.OpScheduleCancel, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }
 
-// CancelAndFreeID is CancelScheduled that also frees the Message.ID, so that the next message with it is stored.
-// That includes a late retry of the cancelled message. It also frees the ID of a message that was cancelled before, and
-// then returns true.
-//
-// Errors: those of CancelScheduled.
+// CancelAndFreeID is CancelScheduled that also frees the Message.ID, so that the next message with it is stored. It
+// also frees the ID of a message that was cancelled before, and then returns true.
 func (c *Client) CancelAndFreeID(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
 	return c.reschedule(ctx, protocol.OpScheduleCancel, protocol.CancelFreeIDs, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }
@@ -101,8 +94,6 @@ func (c *Client) FireScheduled(ctx context.Context, topic string, partition uint
 
 // MoveScheduled reschedules a delayed message, at most protocol.MaxDelay ahead; a past time means now. The
 // ticket stays the same. It returns false if the message was no longer waiting.
-//
-// Errors: protocol.BadRequest; those of CancelScheduled.
 func (c *Client) MoveScheduled(ctx context.Context, topic string, partition uint32, index uint64, due time.Time) (bool, error) {
 	if err := checkDelay(due.Round(0).Sub(c.now().Round(0))); err != nil {
 		return false, err

@@ -14,10 +14,6 @@ import (
 // CreateSubscription creates a subscription of a topic before any consumer starts. Omitted settings take
 // their defaults. It starts at spec.From, whose zero value is protocol.Start. With ifMissing, an existing
 // subscription is returned unchanged. The result is as durable as the topic.
-//
-// Errors: protocol.Exists (with ifMissing, only if the kind, a given setting, the filter or the dead-letter topic
-// differs); protocol.UnknownTopic; protocol.UnknownOutcome if the connection ended before the response
-// (with ifMissing, only after retries failed).
 func (c *Client) CreateSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec, ifMissing bool) (protocol.SubscriptionInfo, error) {
 	var flags uint16
 	if ifMissing {
@@ -28,9 +24,6 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 
 // AlterSubscription changes the settings, filter and dead-letter topic that spec gives, and keeps the rest. It
 // creates a missing subscription, and is idempotent.
-//
-// Errors: protocol.UnknownTopic, protocol.BadRequest; protocol.UnknownOutcome if the filter that spec gives is not in force
-// in every partition yet. Repeat the call until it succeeds.
 func (c *Client) AlterSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
 	return c.makeSubscription(ctx, topic, &spec, protocol.SubscriptionAlter)
 }
@@ -58,15 +51,12 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 
 // DeleteSubscription removes a subscription and its backlog; the messages stay in the topic. A later
 // subscription with the same name is a new one, and refuses settlements from the old one's consumers.
-//
-// Errors: protocol.UnknownSubscription; protocol.UnknownOutcome if the connection ended before the
-// response, after which a retry could remove a newly created subscription.
 func (c *Client) DeleteSubscription(ctx context.Context, topic, name string) error {
 	if err := errors.Join(protocol.ValidTopic(topic), protocol.ValidGroup(name)); err != nil {
 		return err
 	}
 	m := protocol.SubscriptionName{Name: name}
-	return c.Ask(ctx, protocol.OpSubscriptionDelete, topic, &m, nil)
+	return c.link.Ask(ctx, protocol.OpSubscriptionDelete, topic, &m, nil)
 }
 
 // Subscriptions lists a topic's subscriptions by name, with totals but no per-partition counts. An error
@@ -80,10 +70,7 @@ func (c *Client) Subscriptions(ctx context.Context, topic string) iter.Seq2[prot
 	})
 }
 
-// DescribeSubscription returns a subscription with all of its partitions. The totals and the per-partition
-// counts are consistent if the topic has at most protocol.MaxSubscriptionPartitions.
-//
-// Errors: protocol.UnknownSubscription.
+// DescribeSubscription returns a subscription with all of its partitions.
 func (c *Client) DescribeSubscription(ctx context.Context, topic, name string) (info protocol.SubscriptionInfo, err error) {
 	ask, page := protocol.SubscriptionName{Name: name}, protocol.SubscriptionInfo{More: true}
 	for page.More {
@@ -137,10 +124,10 @@ func (c *Client) Peek(ctx context.Context, topic string, partition uint32, name 
 	}
 }
 
-// askTopic validates a topic's name and calls Ask.
+// askTopic validates a topic's name and sends the request.
 func (c *Client) askTopic(ctx context.Context, op protocol.Opcode, topic string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return err
 	}
-	return c.Ask(ctx, op, topic, ask, answer)
+	return c.link.Ask(ctx, op, topic, ask, answer)
 }

@@ -10,11 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// CompactTopic starts key compaction of a partition, or of protocol.AllPartitions, regardless of
-// min_dirty, and returns the status of each. AwaitCompaction waits for it. It covers everything written
-// before the call, including the active segment, except messages that queues have not settled.
-//
-// Errors: protocol.BadRequest if the topic's cleanup lacks compact; UnknownTopic, UnknownPartition.
+// CompactTopic starts key compaction of a partition, or of protocol.AllPartitions, regardless of min_dirty, and returns
+// the status of each. AwaitCompaction waits for it.
 func (c *Client) CompactTopic(ctx context.Context, topic string, partition uint32) ([]protocol.CleanupItem, error) {
 	return c.cleanup(ctx, protocol.OpTopicCompact, 0, topic, &protocol.TopicCompact{Partition: partition})
 }
@@ -33,8 +30,6 @@ const (
 // AwaitCompaction waits for the compactions that CompactTopic started and returns their results. It
 // requests them again if the broker restarts. If tell is not nil, it is called with the status after each
 // poll.
-//
-// Errors: the context's error; a failed compaction's code, together with the items.
 func (c *Client) AwaitCompaction(ctx context.Context, topic string, started []protocol.CleanupItem, tell func([]protocol.CleanupItem)) ([]protocol.CleanupItem, error) {
 	items := slices.Clone(started)
 	// A partition is done when its count of finished compactions reaches wantRuns.
@@ -82,13 +77,8 @@ func targetRuns(it *protocol.CleanupItem) uint32 {
 	return it.Runs + 1
 }
 
-// TrimTopic durably removes the messages before a position, in one partition or in
-// protocol.AllPartitions. Unsettled messages count as expired, and delayed messages are kept. With
-// preview, it only reports what it would remove.
-//
-// Errors: protocol.OffsetOutOfRange for an offset past the end; protocol.UnknownOutcome if the connection
-// ended before the response, after which the end may have moved. With AllPartitions, each item has its own
-// error code.
+// TrimTopic durably removes the messages before a position, in one partition or in protocol.AllPartitions. With
+// preview, it only reports what it would remove. With AllPartitions, each item has its own error code.
 func (c *Client) TrimTopic(ctx context.Context, topic string, partition uint32, to protocol.Position, preview bool) ([]protocol.CleanupItem, error) {
 	var flags uint16
 	if preview {

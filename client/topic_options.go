@@ -38,12 +38,8 @@ func TopicSettings(opts ...TopicOption) (protocol.TopicSettings, error) {
 	return settings, settings.Check()
 }
 
-// EnsureTopic creates a topic, or changes the named settings of one that exists. Every instance of a program
-// can call it at start. With TopicRevision, an older instance changes nothing. With TopicRevision or TopicComplete,
-// other settings return to the broker's defaults; otherwise they keep their values.
-//
-// Errors: those of TopicSettings; protocol.BadRequest if the topic has more partitions than TopicPartitions says, or
-// has fewer and its keys must not move; protocol.Denied for a change without the right alter.
+// EnsureTopic creates a topic, or changes the named settings of one that exists. Every instance of a program can call
+// it at start. See TopicRevision and TopicComplete for the other settings.
 func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOption) (protocol.TopicInfo, error) {
 	named := slices.DeleteFunc(slices.Clone(opts), func(o TopicOption) bool { return o.complete })
 	complete := len(named) < len(opts)
@@ -99,9 +95,8 @@ func topicSwitch(id protocol.SettingID, on bool) TopicOption {
 	return topicValue(id, 0)
 }
 
-// TopicPartitions sets the number of partitions. It can be raised but not lowered, and raising it moves keys
-// to other partitions. The broker refuses that if the topic is compacted and has messages, or while a queue with [Ordered],
-// [KeyInFlight] or [Latest] has jobs.
+// TopicPartitions sets the number of partitions. It can be raised but not lowered, and raising it moves keys to other
+// partitions; see docs/reference/topics.md.
 //
 // [Partition] chooses one of them for a message.
 func TopicPartitions(n int) TopicOption { return topicCount(protocol.SettingPartitions, int64(n)) }
@@ -176,14 +171,12 @@ func TopicMinDirty(percent int) TopicOption {
 }
 
 // TopicCompression with protocol.CompressionLZ4 makes producers compress their batches with LZ4, which is faster than
-// TopicCompress and replaces it. Running producers follow a change within 5 s. Consumers of every version can read
-// the topic.
+// TopicCompress and replaces it.
 func TopicCompression(c protocol.Compression) TopicOption {
 	return topicValue(protocol.SettingCompression, uint64(c))
 }
 
-// TopicCompress makes producers compress their batches with DEFLATE. Running producers follow a change within 5 s.
-// While it is on, the broker refuses consumers that cannot decompress.
+// TopicCompress makes producers compress their batches with DEFLATE.
 //
 // [TopicCompression] selects LZ4, which is faster.
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }

@@ -7,12 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Trace yields the events of messages in m.Partition, in order for each message. A search by key or header
-// covers m.From up to m.To, whose zero value is the end. The broker reads the events from the log, so
-// retention removes them and a long range takes time.
-//
-// An error is yielded last. It is protocol.TooLarge if a ticket's batch has more messages than fit in one
-// response, and then names the first one omitted.
+// Trace yields the events of messages in m.Partition, in order for each message. A search by key or header covers
+// m.From up to m.To, whose zero value is the end. An error is yielded last.
 func (c *Client) Trace(ctx context.Context, topic string, m protocol.Trace) iter.Seq2[protocol.TraceEvent, error] {
 	return func(yield func(protocol.TraceEvent, error) bool) {
 		search := m.Kind == protocol.TraceKey || m.Kind == protocol.TraceHeader

@@ -18,16 +18,8 @@ import (
 )
 
 // SendAtomic publishes messages to any topics and partitions in one transaction: each of them is stored exactly once,
-// or none is. It returns nil when the transaction is durable, whatever the topics' durability. The messages can then
-// be read, unless a target partition is unavailable; they follow when it is back. Readers may see the messages of one
-// partition before those of another.
-//
-// A transaction holds at most 4 MiB for at most 1,024 partitions. Messages cannot have an ID. Those without a key go
-// to one partition of their topic. A transaction is not ordered with the messages of Async, and ProducerName does not
-// fence it. Flush and Close do not wait for it.
-//
-// After a lost connection or a failover the transaction is sent again, and the broker recognizes the repeat. That ends
-// with DeliveryTimeout, or after 5 minutes.
+// or none is. A transaction holds at most 4 MiB, and its messages cannot have an ID. See docs/reference/transactions.md
+// for order and retries.
 //
 // An error that matches protocol.UnknownOutcome means that all of the messages may have been stored. After any other,
 // none was. Errors: those of Async; the broker's.
@@ -43,8 +35,7 @@ func (p *Producer) SendAtomic(ctx context.Context, messages ...Message) error {
 // are stored, once, if and only if this ack takes effect. The producer must belong to a client of the same broker or
 // cluster, with a user who may read the queue.
 //
-// A failure is that of Ack. Unless the lease was lost, the delivery can then be settled again. That is safe even if
-// the outcome is unknown, because only the first settlement counts. A handler of Work should return the error.
+// A failure is that of Ack. A handler of Work should return it.
 func (d *Delivery) AckAndSendAtomic(ctx context.Context, p *Producer, messages ...Message) error {
 	return AckAllAndSendAtomic(ctx, p, []*Delivery{d}, messages...)
 }

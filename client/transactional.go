@@ -29,8 +29,7 @@ var (
 const defaultTransactionTimeout = time.Minute
 
 // TransactionTimeout sets how long after its first message or offset the broker aborts a transaction of a
-// TransactionalProducer. That is also how long a producer that has died can delay the readers of its partitions. The
-// default is 1 minute, and the broker's transactions.max_timeout allows 1 hour unless it is changed.
+// TransactionalProducer. The default is 1 minute.
 func TransactionTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.transactionTimeout = d
@@ -71,10 +70,7 @@ type TransactionalProducer struct {
 // ID are fenced, and a transaction that they left open is aborted. So give each instance of a program an ID of its own,
 // which it keeps across restarts.
 //
-// The options are TransactionTimeout and those of NewProducer, except ProducerName, Unnumbered and NoRetry. Messages are
-// always durable. DeliveryTimeout also limits the retries of this call, and of Commit and Abort.
-//
-// Errors: BadName; BadRequest; protocol.Denied; protocol.Quota.
+// The options are TransactionTimeout and those of NewProducer, except ProducerName, Unnumbered and NoRetry.
 func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts ...ProducerOption) (*TransactionalProducer, error) {
 	cfg, err := newProducerConfig(opts)
 	if err = errors.Join(err, txn.ValidID(id)); err != nil {
@@ -138,10 +134,7 @@ func (p *TransactionalProducer) takeTurn(ctx context.Context) error {
 
 func (p *TransactionalProducer) endTurn() { <-p.turn }
 
-// Begin starts a transaction. It contacts the broker only to complete a Commit or Abort that got no answer.
-//
-// Errors: BadRequest while another transaction is open; ErrProducerFenced; ErrClosed; those of that Commit or Abort,
-// after which Begin may be called again.
+// Begin starts a transaction. It fails with BadRequest while another one is open.
 func (p *TransactionalProducer) Begin(ctx context.Context) (*Transaction, error) {
 	if err := p.takeTurn(ctx); err != nil {
 		return nil, err
@@ -230,8 +223,7 @@ func (p *TransactionalProducer) abortInBroker(ctx context.Context) error {
 	return nil
 }
 
-// Close aborts the open transaction, if there is one, and ends the producer. After an error, the broker ends the last
-// transaction when its timeout has passed, or when the next producer takes the ID.
+// Close aborts the open transaction, if there is one, and ends the producer.
 func (p *TransactionalProducer) Close(ctx context.Context) error {
 	if err := p.takeTurn(ctx); err != nil {
 		return err

@@ -34,12 +34,12 @@ func transactionInfoOf(s *txn.Status) TransactionInfo {
 	return info
 }
 
-// Transactions lists the transactional IDs that the user may describe, in no particular order. An ID is forgotten
-// seven days after its last transaction, by default. An error ends the iteration.
+// Transactions lists the transactional IDs that the user may describe, in no particular order. An error ends the
+// iteration.
 func (c *Client) Transactions(ctx context.Context) iter.Seq2[TransactionInfo, error] {
 	return func(yield func(TransactionInfo, error) bool) {
 		for page := (txn.Listing{More: true}); page.More; {
-			if err := c.Ask(ctx, protocol.OpTxnList, "", &txn.List{Coordinator: page.Coordinator, After: page.After}, &page); err != nil {
+			if err := c.link.Ask(ctx, protocol.OpTxnList, "", &txn.List{Coordinator: page.Coordinator, After: page.After}, &page); err != nil {
 				yield(TransactionInfo{}, err)
 				return
 			}
@@ -53,8 +53,6 @@ func (c *Client) Transactions(ctx context.Context) iter.Seq2[TransactionInfo, er
 }
 
 // DescribeTransaction returns the state of a transactional ID.
-//
-// Errors: protocol.UnknownTransaction.
 func (c *Client) DescribeTransaction(ctx context.Context, id string) (TransactionInfo, error) {
 	first, err := c.describeTransaction(ctx, id, 0)
 	if err != nil {
@@ -81,18 +79,15 @@ func (c *Client) describeTransaction(ctx context.Context, id string, skip uint32
 	if err := txn.ValidID(id); err != nil {
 		return page, err
 	}
-	err = c.Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{Skip: skip}, &page)
+	err = c.link.Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{Skip: skip}, &page)
 	return page, err
 }
 
-// AbortTransaction aborts the open transaction of a transactional ID, so that the readers of its partitions go on. Its
-// producer gets protocol.TransactionAborted, and can begin another. It needs the rights describe and delete on the ID.
-//
-// Errors: protocol.UnknownTransaction; protocol.TransactionState if the latest transaction is neither open nor aborted.
+// AbortTransaction aborts the open transaction of a transactional ID, so that the readers of its partitions go on.
 func (c *Client) AbortTransaction(ctx context.Context, id string) error {
 	page, err := c.describeTransaction(ctx, id, 0)
 	if err != nil {
 		return err
 	}
-	return c.Ask(ctx, protocol.OpTxnForce, id, &txn.Force{Serial: page.Status.Serial}, nil)
+	return c.link.Ask(ctx, protocol.OpTxnForce, id, &txn.Force{Serial: page.Status.Serial}, nil)
 }

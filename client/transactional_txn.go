@@ -136,17 +136,8 @@ func (t *Transaction) failed() error {
 // transaction's input. Commit commits the group's offset after the last record that was yielded. After an abort the
 // member gets the records again, so the loop over Batches can simply continue.
 //
-// The loop may break, and then Commit. The record at the break counts as not handled, and comes again, if the transaction
-// has sent no message since it was yielded, and has consumed no later one of the partition. So break before handling a
-// record if the transaction sends nothing more, and after handling it otherwise. If a second transaction gets no further
-// than that record, and advances no other partition, Commit aborts with protocol.BadRequest.
-//
-// A transaction may consume any number of batches, from any partitions. If the member loses one of those partitions
-// first, Commit aborts with ErrFenced, and the next owner gets the records. If the outcome of Commit is unknown, Batches
-// ends with that error, and calling it again continues from the committed offsets.
-//
-// Call it from the loop over Batches. Do not commit those partitions in another way while the transaction is open. The
-// user of the producer needs the rights to read the topic and the group.
+// Call it from the loop over Batches. Do not commit those partitions in another way while the transaction is open. See
+// docs/reference/go.md for a loop that breaks, and for a lost partition.
 func (t *Transaction) Consume(b *GroupBatch) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		in := t.inputOf(b.in())
@@ -219,17 +210,8 @@ func (t *Transaction) close() {
 }
 
 // Commit waits for the transaction's messages, and commits them together with its offsets. It returns nil when that is
-// durable. The messages become readable a moment later, in each partition independently.
-//
-// An error matches one of two others, and its cause:
-//
-//   - ErrTransactionAborted: nothing has taken effect. Begin another transaction, unless the error also matches
-//     ErrProducerFenced.
-//   - protocol.UnknownOutcome: the transaction may have committed, and still can. Call Commit again to find out. Begin
-//     and Close also complete it.
-//
-// Later calls return the same result. If ctx ends while another call has the producer, Commit returns the context's
-// error and has done nothing.
+// durable. After ErrTransactionAborted, nothing has taken effect. After protocol.UnknownOutcome, call Commit again to
+// find out. See docs/reference/go.md.
 func (t *Transaction) Commit(ctx context.Context) error {
 	if err := t.p.takeTurn(ctx); err != nil {
 		return err
@@ -371,14 +353,8 @@ func (t *Transaction) discard(cause error) {
 	}
 }
 
-// Abort discards the transaction's messages and offsets. Messages that are still buffered fail. It may be deferred,
-// because it has no effect after Commit.
-//
-// The transaction can never commit after Abort, even if that fails. Readers then wait until Abort is repeated, until
-// the next Begin, or for the timeout.
-//
-// Errors: ErrTransactionEnded if Commit has succeeded or has an unknown outcome; ErrProducerFenced; those of the
-// connection.
+// Abort discards the transaction's messages and offsets. It may be deferred, because it has no effect after Commit. See
+// docs/reference/go.md for its errors.
 func (t *Transaction) Abort(ctx context.Context) error {
 	if err := t.p.takeTurn(ctx); err != nil {
 		t.fail(err)

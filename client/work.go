@@ -55,48 +55,15 @@ type Handler func(ctx context.Context, d *Delivery) error
 //	Release(err)     redeliver without using an attempt
 //	a panic          nack with the panic's value and stack; the worker continues
 //
-// The workers share one pool of credit over all partitions, which is served by lane. By default one
-// message is leased for each worker, and while jobs are short, up to 512 more, so that handlers do not wait
-// for the network. A message that has not started is released after 40 ms, or on a slow link after one and a
-// half round trips. Prefetch sets a fixed number instead. A queue with a Rate leases only for idle workers.
+// If a handler settles its delivery itself, its result is ignored. Failures go to the client's Logger and to
+// QueueHooks.Failed. Without either, they are visible only in dead letters and in millrace trace.
 //
-// A message on its last attempt is leased only for an idle worker, and a message that had not started when
-// the connection was cut gets its attempt back. So a job that kills the process does not take others to
-// the dead letters with it.
+// The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is lost
+// (context.Cause then matches protocol.LeaseLost), and at its HandlerTimeout. When ctx ends, handlers have DrainTimeout
+// to finish.
 //
-// Handler failures go to the client's Logger and to QueueHooks.Failed. Without either, they are visible
-// only in dead letters and in millrace trace.
-//
-// If a handler settles its delivery itself, its result is ignored. A worker does not wait for its
-// settlement to become durable; one that fails is logged and passed to QueueHooks.LeaseLost.
-//
-// If a handler returns nil although its last settlement has failed, such as a refused Then, that failure is
-// its result, unless it was a plain Ack. To end the job without its follow-ups, call Ack.
-//
-// If a limit of the broker (protocol.Throttled, Quota or NoSpace) refuses Then, Batch, Emit, AckAndSendAtomic
-// or a large result, the call is repeated for up to 5 s, or 20 s while other jobs get past the limit, and then
-// returns the refusal. If a handler returns an error or times out after a limit has refused its last
-// settlement, the message is snoozed for 5 s to 5 min, and uses no attempt. The reason goes to the Logger and
-// the trace. RetryIn, Dead and a panic keep their effect.
-//
-// A handler can publish to its own topic although that is full, if it passes its context; see HandlerContext. If
-// such a publish fails at max_backlog, and the handler returns that error, the message is snoozed too.
-//
-// The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is
-// lost (context.Cause then matches protocol.LeaseLost), at its HandlerTimeout, and when DrainTimeout expires.
-//
-// When ctx ends, fetching stops and unstarted messages are released without using an attempt. Handlers
-// have DrainTimeout to finish. Then their contexts are cancelled, and the messages of those that return an
-// error or hang are released too.
-//
-// A handler hangs if it has not returned CancelGrace after its context ended. If it has a timeout, it is
-// abandoned: another worker takes its place, and Work does not wait for it. Without a timeout it keeps its
-// worker, and Work returns only after it has. Work drains and fails with ErrHandlersHung, without waiting
-// for hung handlers, if more than n are abandoned. If all workers have hung for DrainTimeout, it logs an
-// error, to slog.Default if the client has no Logger.
-//
-// Work returns nil if everything was settled, an *UnfinishedError if not, or an error of Deliveries if it
-// stops before ctx ends.
+// Work returns nil if everything was settled, an *UnfinishedError if not, ErrHandlersHung, or an error of Deliveries if
+// it stops before ctx ends. See docs/reference/go.md for prefetching, limits and hung handlers.
 func (q *Queue) Work(ctx context.Context, n int, handler Handler) error {
 	if err := positive("workers", n); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
@@ -81,7 +82,7 @@ func (r *run) initCluster(ctx context.Context, s *server) error {
 // begin with too few replicas.
 func (s *server) awaitNodes(ctx context.Context, addrs []string) error {
 	checkSync := func(c *client.Client) error {
-		status, err := adminwire.AskStatus(ctx, c, "")
+		status, err := adminwire.AskStatus(ctx, raw.Of(c), "")
 		if err != nil {
 			return err
 		}

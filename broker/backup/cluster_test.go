@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -42,7 +43,7 @@ func (a hookedAsker) Ask(ctx context.Context, op protocol.Opcode, key string, as
 		default:
 		}
 	}
-	return a.Client.Ask(ctx, op, key, ask, answer)
+	return raw.Of(a.Client).Ask(ctx, op, key, ask, answer)
 }
 
 // backUpCluster writes a backup to file, and calls afterCut between the cut and the copy.
@@ -237,7 +238,7 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 
 		// Backups whose client died are limited, and expire.
 		begin := func() error {
-			return cl.Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{Topics: []string{"triple"}}, nil)
+			return raw.Of(cl).Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{Topics: []string{"triple"}}, nil)
 		}
 		for range 3 {
 			require.NoError(t, begin())

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -60,7 +61,7 @@ func (c *connections) Ask(ctx context.Context, op protocol.Opcode, key string, a
 		defer c.reads.Add(-1)
 		cl = c.connection(earlier / readsPerConnection % (1 + extraConnections))
 	}
-	return cl.Ask(ctx, op, key, ask, answer)
+	return raw.Of(cl).Ask(ctx, op, key, ask, answer)
 }
 
 // connection returns connection number n, where 0 is the first. The first call for an extra connection starts opening

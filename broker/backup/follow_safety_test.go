@@ -27,6 +27,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -278,7 +279,7 @@ func TestDamagedLeaderIsRebuiltAndTheBackupGoesOn(t *testing.T) {
 		s.cluster.Settle()
 		damageLeader := func() { s.damageSegment(s.cluster.Leader("t", 0).Disk, "oldold") }
 
-		m, err := cutCluster(t.Context(), s.cl, adminwire.BackupRequest{}, time.Now)
+		m, err := cutCluster(t.Context(), raw.Of(s.cl), adminwire.BackupRequest{}, time.Now)
 		require.NoError(t, err)
 		p := m.sorted()[0].parts[0]
 		require.NotErrorIs(t, m.reportDamage(t.Context(), &Damage{File: path.Join(p.dir, p.logs[0].name)}), errRebuilding, "the node checks for itself")
@@ -544,7 +545,8 @@ func TestFollowerWaitsForTheHoldsOfKilledBackups(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})
 		var err error
 		for err == nil {
-			err = s.cl.Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{}, &adminwire.Backup{})
+			err = raw.Of(s.cl).Ask(t.Context(), protocol.OpClusterBackup, "", &adminwire.BackupRequest{},
+				&adminwire.Backup{})
 		}
 		f := s.follower(t.TempDir())
 		err = f.round(t.Context())

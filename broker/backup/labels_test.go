@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -21,13 +22,13 @@ func labeled(t *testing.T, cl *client.Client) {
 	made(t, cl, "jobs", partitions(2))
 	_, err := cl.CreateSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "sqs"}, false)
 	require.NoError(t, err)
-	require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabel, "jobs", &settingrules.LabelChange{Name: "sqs", Set: someLabels}, nil))
+	require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpSubscriptionLabel, "jobs", &settingrules.LabelChange{Name: "sqs", Set: someLabels}, nil))
 }
 
 func requireLabels(t *testing.T, cl *client.Client, topic string) {
 	t.Helper()
 	var reply settingrules.LabelReply
-	require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabels, topic, &protocol.SubscriptionName{Name: "sqs"}, &reply))
+	require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpSubscriptionLabels, topic, &protocol.SubscriptionName{Name: "sqs"}, &reply))
 	require.Equal(t, someLabels, reply.Labels)
 }
 

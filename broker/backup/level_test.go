@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/releases"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -210,7 +211,7 @@ func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 		made(t, s.cl, "orders", partitions(1))
 		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
 			wantWarning := failures == statusAttempts
-			report, err := archiveCluster(t.Context(), &statusFailures{s.cl, failures}, filepath.Join(t.TempDir(), "b.tar"), Options{})
+			report, err := archiveCluster(t.Context(), &statusFailures{raw.Of(s.cl), failures}, filepath.Join(t.TempDir(), "b.tar"), Options{})
 			require.NoError(t, err)
 			require.Equal(t, wantWarning, slices.Contains(report.Notes, levelAssumedWarning))
 
@@ -221,7 +222,7 @@ func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 			f.source = func(ctx context.Context, resume resumeFunc) (*snapshot, error) {
 				m, err := cut(ctx, resume)
 				require.NoError(t, err)
-				m.setLevel(new(clusterLevel).ask(ctx, &statusFailures{s.cl, failures}))
+				m.setLevel(new(clusterLevel).ask(ctx, &statusFailures{raw.Of(s.cl), failures}))
 				return m, nil
 			}
 			s.point(f)

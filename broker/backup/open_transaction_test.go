@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -284,7 +285,7 @@ func TestRestoreLeavesATransactionInDoubtToTheOperator(t *testing.T) {
 		require.Contains(t, s.restored(archive, "orders"), "orders/0 has 1 transaction in doubt")
 		require.Empty(t, values(t, s.cl, "orders"))
 		commit := txn.Force{Partition: txn.Partition{Topic: "orders"}, Producer: txn.Producer(p), Commit: true}
-		require.NoError(t, s.cl.Ask(t.Context(), protocol.OpTxnForce, "billing", &commit, nil))
+		require.NoError(t, raw.Of(s.cl).Ask(t.Context(), protocol.OpTxnForce, "billing", &commit, nil))
 		require.Equal(t, []string{"in doubt"}, values(t, s.cl, "orders"))
 	})
 }

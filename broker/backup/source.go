@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -165,7 +166,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *snapshot, err
 			return nil, err
 		}
 	}
-	reader := cmp.Or[rpc.Asker](s.reader, s.cl)
+	reader := cmp.Or[rpc.Asker](s.reader, raw.Of(s.cl))
 	m, err = cutCluster(ctx, reader, request, s.now)
 	s.failed = err != nil || len(missing) > 0
 	if errors.Is(err, protocol.NoQuorum) && !s.once { // the node suggests --topic, which --follow refuses
@@ -183,7 +184,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *snapshot, err
 // only so many partitions, so if it is incomplete, each topic is asked about separately. Both lists are empty unless
 // there are topics of both kinds, and the caller then asks for the whole cluster.
 func (s *clusterSource) available(ctx context.Context) (led, missing []string, err error) {
-	all, err := adminwire.AskStatus(ctx, s.cl, "")
+	all, err := adminwire.AskStatus(ctx, raw.Of(s.cl), "")
 	if err != nil || all.WithoutLeader == 0 {
 		return nil, nil, err
 	}
@@ -193,7 +194,7 @@ func (s *clusterSource) available(ctx context.Context) (led, missing []string, e
 		}
 		leaderless := slices.ContainsFunc(all.Partitions, func(p adminwire.Partition) bool { return p.Topic == t.Name && p.Leader == "" })
 		if all.More && !leaderless {
-			own, err := adminwire.AskStatus(ctx, s.cl, t.Name)
+			own, err := adminwire.AskStatus(ctx, raw.Of(s.cl), t.Name)
 			leaderless = err != nil || own.WithoutLeader > 0
 		}
 		if leaderless {

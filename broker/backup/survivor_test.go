@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -52,7 +53,7 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		require.Equal(t, "ready", s.settle("jobs", false))
 		sent(t, s.cl, "single", "new")
 		commit := txn.EndRequest{Producer: txn.Producer{ID: running.ProducerID, Epoch: running.Epoch}, Commit: true}
-		require.ErrorIs(t, s.cl.Ask(t.Context(), protocol.OpTxnEnd, "billing", &commit, nil), protocol.UnknownTransaction)
+		require.ErrorIs(t, raw.Of(s.cl).Ask(t.Context(), protocol.OpTxnEnd, "billing", &commit, nil), protocol.UnknownTransaction)
 		require.Empty(t, values(t, s.cl, "orders"))
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -36,7 +37,7 @@ func RestoreIntoBroker(ctx context.Context, env Env, name string, o RestoreOptio
 	if err != nil {
 		return nil, from.finish(err)
 	}
-	r := topicRestore{env: env, cl: cl, name: cmp.Or(o.As, o.Topics[0]), from: from, size: from.size,
+	r := topicRestore{env: env, cl: raw.Of(cl), name: cmp.Or(o.As, o.Topics[0]), from: from, size: from.size,
 		pace: concurrent.NewPace(float64(o.Rate), env.Now), allowExpiry: o.AllowExpiry}
 	result, err := r.run(ctx, &adminwire.RestoreBegin{Source: o.Topics[0], Settings: o.Settings})
 	if err = errors.Join(from.finish(err), cl.Close()); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupfile"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -33,7 +34,7 @@ func TestKilledRestoreLeavesNothing(t *testing.T) {
 		commit := s.prepared(s.cl, archive, "orders")
 		var id adminwire.RestoreID
 		ask := func(op protocol.Opcode, m interface{ AppendTo([]byte) []byte }) error {
-			return s.cl.Ask(s.Context(), op, "orders", m, &id)
+			return raw.Of(s.cl).Ask(s.Context(), op, "orders", m, &id)
 		}
 		for range 3 {
 			require.NoError(s, ask(protocol.OpRestoreBegin, &adminwire.RestoreBegin{Source: "orders"}))
@@ -125,7 +126,7 @@ func TestRestorePlacesNothingOnANodeThatLeaves(t *testing.T) {
 		archive, first, leaving := s.deleted(4), s.cluster.Nodes[0].Client(), s.cluster.Nodes[3]
 		made(t, s.cl, "other", partitions(4)) // so that the removal takes a while
 		commit := s.prepared(first, archive, "orders")
-		require.NoError(t, first.Ask(t.Context(), protocol.OpClusterChange, "", &adminwire.Change{Action: adminwire.Remove, Node: leaving.Addr}, nil))
+		require.NoError(t, raw.Of(first).Ask(t.Context(), protocol.OpClusterChange, "", &adminwire.Change{Action: adminwire.Remove, Node: leaving.Addr}, nil))
 		require.ErrorContains(t, commit(first), "began during the restore")
 		s.cluster.Await("the removal", leaving.Removed)
 		leaving.Stop()

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -111,11 +112,13 @@ func (s *site) restored(archive []byte, topic string, flags ...string) string {
 
 // prepared takes a restore of orders to where only its commit is left, and abandons it as a killed command does.
 func (s *site) prepared(cl *client.Client, archive []byte, name string) (commit func(*client.Client) error) {
-	r := topicRestore{env: quiet(), cl: cl, name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
-	require.NoError(s, cl.Ask(s.Context(), protocol.OpRestoreBegin, name, &adminwire.RestoreBegin{Source: "orders"}, &r.id))
+	r := topicRestore{env: quiet(), cl: raw.Of(cl), name: name, from: bytes.NewReader(archive), pace: concurrent.NewPace(0, time.Now)}
+	require.NoError(s, raw.Of(cl).Ask(s.Context(), protocol.OpRestoreBegin, name, &adminwire.RestoreBegin{Source: "orders"}, &r.id))
 	require.NoError(s, r.upload(s.Context()))
 	require.NoError(s, r.await(s.Context()))
-	return func(cl *client.Client) error { return cl.Ask(s.Context(), protocol.OpRestoreCommit, name, &r.id, nil) }
+	return func(cl *client.Client) error {
+		return raw.Of(cl).Ask(s.Context(), protocol.OpRestoreCommit, name, &r.id, nil)
+	}
 }
 
 func (s *site) has(topic string) bool {

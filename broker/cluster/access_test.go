@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -104,12 +105,12 @@ func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testi
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		password, _, _ := missRevocations(t, c)
 		operator := c.Nodes[2].Client(password)
-		_, err := adminwire.AskStatus(t.Context(), operator, "")
+		_, err := adminwire.AskStatus(t.Context(), raw.Of(operator), "")
 		require.NoError(t, err)
 		c.Heal()
 		c.Settle()
 		c.Await("the old password to be refused", func() bool {
-			_, err := adminwire.AskStatus(t.Context(), operator, "")
+			_, err := adminwire.AskStatus(t.Context(), raw.Of(operator), "")
 			return errors.Is(err, protocol.Unauthenticated)
 		})
 	}, clustertest.WithAuth(t))

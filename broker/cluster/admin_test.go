@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -131,12 +132,12 @@ func TestStatusNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
 		c.Settle()
 
 		ann := c.Nodes[0].Client(login)
-		s, err := adminwire.AskStatus(t.Context(), ann, "")
+		s, err := adminwire.AskStatus(t.Context(), raw.Of(ann), "")
 		require.NoError(t, err)
 		require.Equal(t, 2, s.UnderReplicated)
 		require.Len(t, s.Partitions, 1)
 		require.Equal(t, "open", s.Partitions[0].Topic)
-		_, err = adminwire.AskStatus(t.Context(), ann, "secret")
+		_, err = adminwire.AskStatus(t.Context(), raw.Of(ann), "secret")
 		require.ErrorIs(t, err, protocol.Denied)
 	}, clustertest.WithAuth(t))
 }
@@ -147,7 +148,7 @@ func TestStatusOfALargeTopicComesInPages(t *testing.T) {
 		create(t, cl, name, 250, setting(protocol.SettingReplicas, 1))
 		c.Settle()
 		require.True(t, c.Nodes[0].Status(name).More)
-		s, err := adminwire.AskStatus(t.Context(), cl, name)
+		s, err := adminwire.AskStatus(t.Context(), raw.Of(cl), name)
 		require.NoError(t, err)
 		require.Len(t, s.Partitions, 250)
 		for i, p := range s.Partitions {
@@ -174,7 +175,8 @@ func TestTransferRefusals(t *testing.T) {
 			"is down":               {"orders", adminwire.Transfer{To: c.Nodes[2].Peer}},
 			"has no voting replica": {"single", adminwire.Transfer{To: other.Addr}},
 		} {
-			require.ErrorContains(t, cl.Ask(t.Context(), protocol.OpClusterTransfer, m.topic, &m.Transfer, nil), want)
+			require.ErrorContains(t, raw.Of(cl).Ask(t.Context(), protocol.OpClusterTransfer, m.topic,
+				&m.Transfer, nil), want)
 		}
 	})
 }
@@ -183,7 +185,7 @@ func TestClientsAreRefusedEveryOpcodeOfNodes(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		cl := c.Client()
 		for op := protocol.Opcode(0xC4); op <= 0xFF; op++ {
-			require.ErrorIs(t, cl.Ask(t.Context(), op, "", nil, nil), protocol.Unsupported, op)
+			require.ErrorIs(t, raw.Of(cl).Ask(t.Context(), op, "", nil, nil), protocol.Unsupported, op)
 		}
 	})
 }

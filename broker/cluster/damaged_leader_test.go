@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -213,7 +214,7 @@ func TestJobDamagedOnEveryReplicaCanBePurged(t *testing.T) {
 		require.Contains(t, log.String(), "millrace jobs purge workers orders/0@0\"")
 		require.Less(t, partitionOn(t, c.Leader("orders", 0)).PartLog().Visible().Index, uint64(100), "records of the worker's retries")
 		var report jobwire.Report
-		require.NoError(t, c.Client().Ask(t.Context(), protocol.OpMessagePurge, "orders", &jobwire.Selection{Name: "workers", Offsets: []uint64{0}}, &report))
+		require.NoError(t, raw.Of(c.Client()).Ask(t.Context(), protocol.OpMessagePurge, "orders", &jobwire.Selection{Name: "workers", Offsets: []uint64{0}}, &report))
 		require.True(t, report.Items[0].Done, report)
 		worker.Wait()
 		require.ElementsMatch(t, numbers(0, 3), done, ended)

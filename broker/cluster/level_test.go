@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -32,11 +33,12 @@ func TestNewFeaturesWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 
 		level := func() meta.Level {
 			var reply rpc.PreflightReply
-			require.NoError(t, first.Client().Ask(t.Context(), protocol.OpPreflight, "", &rpc.Preflight{}, &reply))
+			require.NoError(t, raw.Of(first.Client()).Ask(t.Context(), protocol.OpPreflight, "",
+				&rpc.Preflight{}, &reply))
 			return meta.Level(reply.Level)
 		}
 		require.Equal(t, meta.BaseLevel, level())
-		err = first.Client().Ask(t.Context(), protocol.OpPreflight, "", rpc.PreflightOf(protocol.OpTransact, 0, nil), nil)
+		err = raw.Of(first.Client()).Ask(t.Context(), protocol.OpPreflight, "", rpc.PreflightOf(protocol.OpTransact, 0, nil), nil)
 		require.ErrorIs(t, err, protocol.BadRequest, "a transaction's rights cannot be checked in advance")
 
 		old.Stop()

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -23,7 +24,7 @@ import (
 )
 
 func change(t *testing.T, cl *client.Client, topic string, m adminwire.Change) error {
-	return cl.Ask(t.Context(), protocol.OpClusterChange, topic, &m, new(adminwire.ChangeReply))
+	return raw.Of(cl).Ask(t.Context(), protocol.OpClusterChange, topic, &m, new(adminwire.ChangeReply))
 }
 
 // awaitRemoval waits until a node is no member and nothing moves, and stops the node if it runs.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -23,7 +24,7 @@ func TestRoutesNameNodesLeadersAndReplicas(t *testing.T) {
 		c.Settle()
 
 		var routes adminwire.Routes
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpRoutes, "t", nil, &routes))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpRoutes, "t", nil, &routes))
 		require.EqualValues(t, c.Nodes[0].Member.Self(), routes.Self)
 		require.Len(t, routes.Partitions, 3)
 		for i, p := range c.Nodes[0].Status("t").Partitions {
@@ -33,9 +34,10 @@ func TestRoutesNameNodesLeadersAndReplicas(t *testing.T) {
 			require.Len(t, route.Replicas, 3)
 		}
 
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpRoutes, "", nil, &routes))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpRoutes, "", nil, &routes))
 		require.Len(t, routes.Nodes, 3)
 		require.Empty(t, routes.Partitions)
-		require.ErrorIs(t, cl.Ask(t.Context(), protocol.OpRoutes, "missing", nil, &routes), protocol.UnknownTopic)
+		require.ErrorIs(t, raw.Of(cl).Ask(t.Context(), protocol.OpRoutes, "missing", nil, &routes),
+			protocol.UnknownTopic)
 	})
 }

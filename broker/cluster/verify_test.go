@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
@@ -26,7 +27,7 @@ func compareReplicas(t *testing.T, cl *client.Client, topic string) (result *adm
 	result, err := adminwire.Verify(t.Context(), 0, func(ctx context.Context, m *adminwire.VerifyRequest) (*adminwire.Comparison, error) {
 		steps++
 		step := new(adminwire.Comparison)
-		return step, cl.Ask(ctx, protocol.OpClusterVerify, topic, m, step)
+		return step, raw.Of(cl).Ask(ctx, protocol.OpClusterVerify, topic, m, step)
 	})
 	require.NoError(t, err)
 	return result, steps

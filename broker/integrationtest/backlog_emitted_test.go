@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -35,7 +36,7 @@ func salesQueue(t *testing.T, c *client.Client, name, filter string) *client.Que
 
 func salesDiagnosis(t *testing.T, c *client.Client, queue string) string {
 	var q activity.Queue
-	require.NoError(t, c.Ask(t.Context(), protocol.OpSubscriptionActivity, "sales", &protocol.SubscriptionName{Name: queue}, &q))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpSubscriptionActivity, "sales", &protocol.SubscriptionName{Name: queue}, &q))
 	return q.Diagnosis
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -538,8 +539,8 @@ func TestOperatorEndsATransactionThatOnlyAPartitionHolds(t *testing.T) {
 		info, err := c.DescribeTransaction(t.Context(), "x")
 		require.NoError(t, err)
 		force := txn.Force{Partition: txn.Partition{Topic: "a"}, Producer: txn.Producer{ID: info.ProducerID}, Commit: true}
-		require.ErrorIs(t, c.Ask(t.Context(), protocol.OpTxnForce, "x", &force, nil), protocol.TransactionState)
-		require.NoError(t, c.Ask(t.Context(), protocol.OpTxnForce, "unknown to its coordinator", &force, nil))
+		require.ErrorIs(t, raw.Of(c).Ask(t.Context(), protocol.OpTxnForce, "x", &force, nil), protocol.TransactionState)
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpTxnForce, "unknown to its coordinator", &force, nil))
 		require.Equal(t, []string{"a1"}, readIsolated(t, c, "a"))
 	})
 }
@@ -547,7 +548,7 @@ func TestOperatorEndsATransactionThatOnlyAPartitionHolds(t *testing.T) {
 func TestNewIDsStayWithinTheMemoryBudget(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
 		initialize := func(id int) error {
-			return c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txn.Init{Timeout: time.Minute}, nil)
+			return raw.Of(c).Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txn.Init{Timeout: time.Minute}, nil)
 		}
 		require.NoError(t, initialize(0))
 		memory := b.Broker.Runtime().Memory

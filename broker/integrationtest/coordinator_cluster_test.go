@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -68,7 +69,7 @@ func TestFormerCoordinatorDoesNotAnswerFromMemory(t *testing.T) {
 		_, err := near.DescribeTransaction(t.Context(), "x")
 		require.NoError(t, err)
 		former.Isolate()
-		err = near.Ask(t.Context(), protocol.OpTxnEnd, "x", &txn.EndRequest{Producer: txn.Producer{ID: 1}}, nil)
+		err = raw.Of(near).Ask(t.Context(), protocol.OpTxnEnd, "x", &txn.EndRequest{Producer: txn.Producer{ID: 1}}, nil)
 		require.Error(t, err)
 		require.NotErrorIs(t, err, protocol.Fenced, "the next leader may have given out that producer")
 	})
@@ -180,12 +181,12 @@ func TestLostBeginIsSentAgain(t *testing.T) {
 		held := txn.Producer{ID: info.ProducerID}
 		offsets := txn.Offsets{Producer: held, Group: "g", Items: []txn.Offset{{Partition: txn.Partition{Topic: "a"}}}}
 		add := txn.Add{Producer: held, Partitions: []txn.Partition{{Topic: "a"}}}
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnAdd, "x", &add, nil))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnAdd, "x", &add, nil))
 
 		// The partition forgets the transaction, as after a failover that has lost its BEGIN.
 		topic, err := c.Leader("a", 0).Broker.Topic("a")
 		require.NoError(t, err)
 		require.NoError(t, topic.Partitions()[0].Transactions().EndTransaction(t.Context(), txn.End{Producer: txn.Producer(held)}))
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnOffsets, "x", &offsets, nil))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnOffsets, "x", &offsets, nil))
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -60,7 +61,7 @@ func TestStoredCoordinatorsOpenWhole(t *testing.T) {
 		testenv.Sleep(time.Minute)
 		require.Equal(t, "aborted", describe("logged").State)
 		end := txn.EndRequest{Producer: txn.Producer{ID: saved.ProducerID}, Commit: true}
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnEnd, "saved", &end, nil), "as Flink commits from another process")
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnEnd, "saved", &end, nil), "as Flink commits from another process")
 		require.Equal(t, []string{"a1", "a3", "b3"}, readIsolated(t, cl, "a", "b"))
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -36,23 +37,24 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		cl := c.Others(target)[0].Client()
 		const id = "x"
 		var held txn.Producer
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held))
 		offsets := txn.Offsets{Producer: held, Group: "g", Items: []txn.Offset{{Partition: txn.Partition{Topic: "a"}, Offset: 2}}}
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnOffsets, id, &offsets, nil))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnOffsets, id, &offsets, nil))
 
 		target.Kill()
 		testenv.Sleep(10 * time.Second) // the coordinator may need a new leader
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnEnd, id, &txn.EndRequest{Producer: held, Commit: true, RaiseEpoch: true}, &held))
-		err = cl.Ask(t.Context(), protocol.OpTxnEnd, id, &txn.EndRequest{Producer: held, RaiseEpoch: true}, &held)
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnEnd, id, &txn.EndRequest{Producer: held, Commit: true, RaiseEpoch: true}, &held))
+		err = raw.Of(cl).Ask(t.Context(), protocol.OpTxnEnd, id,
+			&txn.EndRequest{Producer: held, RaiseEpoch: true}, &held)
 		require.ErrorIs(t, err, protocol.UnknownOutcome)
-		err = cl.Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held)
+		err = raw.Of(cl).Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held)
 		require.ErrorIs(t, err, protocol.UnknownOutcome)
 		for i := range 2 * coordinators { // other IDs do not wait
 			transactionalProducer(t, cl, fmt.Sprint(i))
 		}
 		replaceProducerIDs(t, c.Others(target))
 		for range 2 {
-			err = cl.Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held)
+			err = raw.Of(cl).Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &held)
 			require.ErrorIs(t, err, protocol.UnknownOutcome, "the commit of the former producer ID is still pending")
 		}
 
@@ -156,12 +158,12 @@ func TestChainBehindAnOpenTransactionIsNotCancelledInVain(t *testing.T) {
 		require.True(t, status.Continued)
 		first := &jobwire.Selection{Name: "q", Offsets: []uint64{0}}
 		var report jobwire.Report
-		err = c.Ask(t.Context(), protocol.OpMessageCancel, "a", first, &report)
+		err = raw.Of(c).Ask(t.Context(), protocol.OpMessageCancel, "a", first, &report)
 		require.ErrorIs(t, err, protocol.Throttled, "%+v", report)
 
 		require.NoError(t, tx.Abort(t.Context()))
 		testenv.Sleep(time.Second)
-		require.NoError(t, c.Ask(t.Context(), protocol.OpMessageCancel, "a", first, &report))
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpMessageCancel, "a", first, &report))
 		require.True(t, report.Items[0].Done)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -67,7 +68,7 @@ func TestIdleIDsMakeRoomForTheirCoordinatorsPartitions(t *testing.T) {
 		p := transactionalProducer(t, c, "oldest")
 		memory := b.Broker.Runtime().Memory
 		memory.SetLimit(memory.Used() + 64<<10)
-		for id := 0; c.Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txn.Init{Timeout: time.Minute}, nil) == nil; id++ {
+		for id := 0; raw.Of(c).Ask(t.Context(), protocol.OpTxnInit, fmt.Sprint(id), &txn.Init{Timeout: time.Minute}, nil) == nil; id++ {
 			require.Less(t, id, 1000)
 		}
 		b.Advance(time.Hour)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -20,7 +21,8 @@ func TestOnlyATransactionThatNoCoordinatorEndsIsInDoubt(t *testing.T) {
 		cl := c.Client()
 		create(t, cl, 1, "a")
 		var running txn.Producer
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnInit, "running", &txn.Init{Timeout: time.Hour}, &running))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnInit, "running",
+			&txn.Init{Timeout: time.Hour}, &running))
 		c.Settle()
 		leader := c.Leader("a", 0)
 		topic, err := leader.Broker.Topic("a")
@@ -31,12 +33,12 @@ func TestOnlyATransactionThatNoCoordinatorEndsIsInDoubt(t *testing.T) {
 		}}
 		require.NoError(t, topic.Partitions()[0].Transactions().Receive(t.Context(), &overdue))
 		add := txn.Add{Producer: running, Partitions: []txn.Partition{{Topic: "a"}}}
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnAdd, "running", &add, nil))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnAdd, "running", &add, nil))
 
 		requireOneDoubt := func() {
 			testenv.Sleep(time.Minute)
 			for _, n := range c.Others(leader) {
-				doubts, err := manage.TransactionDoubts(t.Context(), n.Client())
+				doubts, err := manage.TransactionDoubts(t.Context(), raw.Of(n.Client()))
 				require.NoError(t, err)
 				require.Len(t, doubts, 1)
 				require.Equal(t, "lost", doubts[0].ID)

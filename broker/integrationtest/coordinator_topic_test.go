@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 	"github.com/millrace-mq/millrace/protocol/operation"
@@ -58,14 +59,14 @@ func TestClientsCannotReachTheCoordinatorsTopic(t *testing.T) {
 			if spec := annotate.ArgsOf(protocol.Opcode(row.Opcode)); spec != nil {
 				args = spec.Fields
 			}
-			err := cl.Ask(t.Context(), protocol.Opcode(row.Opcode), txn.Topic, args, nil)
+			err := raw.Of(cl).Ask(t.Context(), protocol.Opcode(row.Opcode), txn.Topic, args, nil)
 			require.Error(t, err, row.Name)
 			require.Contains(t, []protocol.Code{protocol.BadName, protocol.BadRequest}, protocol.AsError(err).Code, "%s: %v", row.Name, err)
 		}
 		info, err := cl.DescribeTransaction(t.Context(), "x")
 		require.NoError(t, err)
 		add := txn.Add{Producer: txn.Producer{ID: info.ProducerID}, Partitions: []txn.Partition{{Topic: txn.Topic}}}
-		require.ErrorIs(t, cl.Ask(t.Context(), protocol.OpTxnAdd, "x", &add, nil), protocol.BadName)
+		require.ErrorIs(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnAdd, "x", &add, nil), protocol.BadName)
 
 		commit(t, p, "a1")
 		var names []string
@@ -129,13 +130,13 @@ func TestStorageIsBoundedAndIdleCoordinatorsWriteNothing(t *testing.T) {
 				create(t, cl, 16, wide)
 				transactionalProducer(t, cl, id)
 				var add txn.Add
-				require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &add.Producer))
+				require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnInit, id, &txn.Init{Timeout: time.Minute}, &add.Producer))
 				for n := range uint32(16) {
 					add.Partitions = append(add.Partitions, txn.Partition{Topic: wide, Number: n})
 				}
 				for range 500 {
-					require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnAdd, id, &add, nil))
-					require.NoError(t, cl.Ask(t.Context(), protocol.OpTxnEnd, id, &txn.EndRequest{Producer: add.Producer, RaiseEpoch: true}, &add.Producer))
+					require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnAdd, id, &add, nil))
+					require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTxnEnd, id, &txn.EndRequest{Producer: add.Producer, RaiseEpoch: true}, &add.Producer))
 				}
 				stored := func(n *clustertest.Node) int64 {
 					entries, err := n.Disk.ReadDir(catalog.Root)

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
@@ -197,7 +198,7 @@ func TestAHeaderCannotChooseOrRevealTheOwner(t *testing.T) {
 		require.Equal(t, "ann", describe(t, s.ann, "s").Owner, "although she may not read the message")
 
 		var page cronwire.ListReply // without the flag for owners
-		require.NoError(t, s.root.Ask(t.Context(), protocol.OpCronList, "jobs", &cronwire.List{}, &page))
+		require.NoError(t, raw.Of(s.root).Ask(t.Context(), protocol.OpCronList, "jobs", &cronwire.List{}, &page))
 		require.NotContains(t, page.Items[0].Spec.Headers, "ann")
 		testenv.Sleep(1500 * time.Millisecond)
 		require.NotContains(t, string(records(t, s.root)[0].Headers), "ann")

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -38,7 +39,8 @@ func TestAJobThatIsReportedDeadCanBeRedrivenAtOnce(t *testing.T) {
 		},
 		"operator": func(s *site, _ *client.Queue) {
 			selection := jobwire.Selection{Name: "q", Offsets: []uint64{0}}
-			require.NoError(s, s.cl.Ask(s.Context(), protocol.OpMessageDead, "t", &selection, new(jobwire.Report)))
+			require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpMessageDead, "t", &selection,
+				new(jobwire.Report)))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -46,7 +47,7 @@ func (s *site) received() (values []string) {
 }
 
 func (s *site) queueActivity() (q activity.Queue) {
-	require.NoError(s, s.cl.Ask(s.Context(), protocol.OpSubscriptionActivity, "t", &protocol.SubscriptionName{Name: "q"}, &q))
+	require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpSubscriptionActivity, "t", &protocol.SubscriptionName{Name: "q"}, &q))
 	return q
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -226,7 +227,8 @@ func TestAHoldNamesAnOpenBatchAndALackOfSpace(t *testing.T) {
 		testenv.Sleep(afterMaintenance)
 		require.Equal(s, []string{"0, disk space, q"}, s.holds(s.cl))
 		var reply adminwire.HealthReply
-		require.NoError(s, s.cl.Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
+		require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpHealth, health.NoticeCheck,
+			&adminwire.Health{}, &reply))
 		require.Contains(s, strings.Join(health.TakeWarnings(&reply), "\n"), "its jobs have no disk space to end")
 	})
 }
@@ -284,7 +286,7 @@ func TestLeasesStopBeforeTheReserveIsUsedUp(t *testing.T) {
 		testenv.Sleep(afterMaintenance)
 		require.Equal(s, protocol.QueueCounts{Accepted: 10, Acked: leased, Ready: 10 - leased}, s.counts())
 		var diagnosis activity.Queue
-		require.NoError(s, s.cl.Ask(s.Context(), protocol.OpSubscriptionActivity, "t", &protocol.SubscriptionName{Name: "q"}, &diagnosis))
+		require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpSubscriptionActivity, "t", &protocol.SubscriptionName{Name: "q"}, &diagnosis))
 		require.Contains(s, diagnosis.Diagnosis, "NO_SPACE")
 		free(3 << 20)
 		testenv.Sleep(time.Minute)

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -75,7 +76,7 @@ func TestCancellingCatchesUpWithAChain(t *testing.T) {
 		testenv.Sleep(time.Second)
 		// As if the client had looked up the first job, and the chain had moved on before its request arrived.
 		var report jobwire.Report
-		require.NoError(t, c.Ask(t.Context(), protocol.OpMessageCancel, "jobs", &jobwire.Selection{Name: "q", Offsets: []uint64{0}}, &report))
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpMessageCancel, "jobs", &jobwire.Selection{Name: "q", Offsets: []uint64{0}}, &report))
 		require.True(t, report.Items[0].Done)
 		s, err := q.Status(t.Context(), client.JobAt(0, 5))
 		require.NoError(t, err)
@@ -153,7 +154,7 @@ func TestTheBrokerChecksTheHeadersOfSteps(t *testing.T) {
 			input := txn.Input{Name: "q", Consumer: 1, Acks: []protocol.SettleItem{{Lease: 1, Records: 1}}}
 			request, err := (&txn.Request{Input: input, Shares: shares, Flow: e.Encode()}).Encode()
 			require.NoError(t, err)
-			return c.Ask(t.Context(), protocol.OpTransact, "jobs", &txn.Part{Total: uint32(len(request)), Data: request}, nil)
+			return raw.Of(c).Ask(t.Context(), protocol.OpTransact, "jobs", &txn.Part{Total: uint32(len(request)), Data: request}, nil)
 		}
 		for reason, shares := range map[string][]txn.Share{
 			"x-batch of a step is reserved": sharesWith(flow.HeaderParent, "jobs/0@0", flow.HeaderBatch, "7 8+1"),

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -55,7 +56,7 @@ func (s *site) holds(c *client.Client) (list []string) {
 // notices returns those of HEALTH without their advice, and checks that there is no problem.
 func (s *site) notices(c *client.Client) (list []string) {
 	var reply adminwire.HealthReply
-	require.NoError(s, c.Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
+	require.NoError(s, raw.Of(c).Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
 	for _, text := range health.TakeWarnings(&reply) {
 		text, _, _ = strings.Cut(text, ";")
 		list = append(list, text)
@@ -87,7 +88,7 @@ func TestOnlyTheQueueOfAShareGroupLetsCompactionPass(t *testing.T) {
 				s.queue(c.options...)
 				if c.mark != "" {
 					mark := settingrules.LabelChange{Name: "q", Set: settingrules.Labels{settingrules.ShareGroup: c.mark}}
-					require.NoError(t, s.cl.Ask(t.Context(), protocol.OpSubscriptionLabel, "t", &mark, nil))
+					require.NoError(t, raw.Of(s.cl).Ask(t.Context(), protocol.OpSubscriptionLabel, "t", &mark, nil))
 				}
 				s.sendVersions(0, 3)
 				testenv.Sleep(3 * round)

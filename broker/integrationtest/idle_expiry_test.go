@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -45,7 +46,7 @@ func TestAnIdleBacklogIsNotReadUntilItExpires(t *testing.T) {
 			require.Zero(t, reads.Load())
 			testenv.Sleep(time.Minute + 2*activity.Interval)
 			var o activity.Overview // unlike a description of the queue, it expires nothing itself
-			require.NoError(t, c.Ask(ctx, protocol.OpOverview, "", nil, &o))
+			require.NoError(t, raw.Of(c).Ask(ctx, protocol.OpOverview, "", nil, &o))
 			require.Equal(t, left, o.Queues[0].Ready)
 			require.Len(t, o.Groups, 1)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -101,7 +102,7 @@ func TestStatusFollowsTransactionsMovesAndRestarts(t *testing.T) {
 			return d.AckAndSendAtomic(ctx, p, client.Message{Topic: "next"})
 		})
 		moved := send("moved", time.Hour)
-		require.NoError(t, c.Ask(ctx, protocol.OpScheduleFireNow, "jobs", &protocol.ScheduleTicket{Index: moved.Ticket}, &protocol.ScheduleReply{}))
+		require.NoError(t, raw.Of(c).Ask(ctx, protocol.OpScheduleFireNow, "jobs", &protocol.ScheduleTicket{Index: moved.Ticket}, &protocol.ScheduleReply{}))
 		s, err := q.Wait(ctx, moved.Job())
 		require.NoError(t, err)
 		require.Equal(t, protocol.StateAcked, s.State)

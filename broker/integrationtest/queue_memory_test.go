@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
@@ -53,7 +54,7 @@ func everySecondIsHigh(i int) client.Message {
 }
 
 func diagnose(t *testing.T, c *client.Client) (q activity.Queue) {
-	require.NoError(t, c.Ask(t.Context(), protocol.OpSubscriptionActivity, "jobs", &protocol.SubscriptionName{Name: "q"}, &q))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpSubscriptionActivity, "jobs", &protocol.SubscriptionName{Name: "q"}, &q))
 	return q
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -65,7 +66,8 @@ func TestReadersSkipWhatIsMeantForOneQueue(t *testing.T) {
 			s.enqueue("a", client.Message{Value: []byte("second")})
 			require.Equal(s, []string{"second"}, s.readAsGroup("a"))
 			var frames []uint64
-			for f, err := range s.cl.Frames(s.Context(), "a", client.From(protocol.Start), client.Until(protocol.End)) {
+			for f, err := range raw.Of(s.cl).Frames(s.Context(), "a", client.From(protocol.Start),
+				client.Until(protocol.End)) {
 				require.NoError(s, err)
 				frames = append(frames, f.Header().Offset())
 			}

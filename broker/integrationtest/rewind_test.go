@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -289,7 +290,7 @@ func TestABoundRewindIsAppliedOnceAndNotAfterANewerOne(t *testing.T) {
 		s.queue()
 		s.sendEvents("a", "b")
 		s.received()
-		bound, err := binding.Observe(s.Context(), s.cl, protocol.OpSubscriptionRewind, "t", "q")
+		bound, err := binding.Observe(s.Context(), raw.Of(s.cl), protocol.OpSubscriptionRewind, "t", "q")
 		require.NoError(s, err)
 		for _, want := range [][]string{{"b"}, nil} {
 			_, err = s.cl.RewindQueue(bound, client.Rewind{Topic: "t", Queue: "q", To: protocol.At(1)})
@@ -307,7 +308,7 @@ func TestAnEarlierPurgeLeavesAReplayAlone(t *testing.T) {
 	withReplays(t, func(s *chunkSite, interrupt func()) {
 		s.queue()
 		s.sendEvents("a", "b")
-		bound, err := binding.Observe(s.Context(), s.cl, protocol.OpSubscriptionPurge, "t", "q")
+		bound, err := binding.Observe(s.Context(), raw.Of(s.cl), protocol.OpSubscriptionPurge, "t", "q")
 		require.NoError(s, err)
 		_, err = s.cl.PurgeSubscription(bound, "t", "q")
 		require.NoError(s, err)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -104,7 +105,7 @@ func TestALateWithdrawalLeavesANewerRewindAlone(t *testing.T) {
 		s.queue()
 		s.sendEvents("a")
 		s.received()
-		bound, err := binding.Observe(s.Context(), s.cl, protocol.OpRewindWithdraw, "t", "q")
+		bound, err := binding.Observe(s.Context(), raw.Of(s.cl), protocol.OpRewindWithdraw, "t", "q")
 		require.NoError(s, err)
 		s.rewind(protocol.Start)
 		interrupt()

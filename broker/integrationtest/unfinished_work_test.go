@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -102,7 +103,7 @@ func TestWhichQueuesKeepUnfinishedJobs(t *testing.T) {
 				require.NoError(s, err)
 				if c.mark != "" {
 					mark := settingrules.LabelChange{Name: c.queue, Set: settingrules.Labels{settingrules.ShareGroup: c.mark}}
-					require.NoError(s, s.cl.Ask(s.Context(), protocol.OpSubscriptionLabel, "t", &mark, nil))
+					require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpSubscriptionLabel, "t", &mark, nil))
 				}
 				other := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 9}}
 				info, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: c.queue, Settings: other})

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -46,7 +47,7 @@ func newDenyWorld(t *testing.T) denyWorld {
 	w.kill("pay", "g", "")
 	w.kill("pay", "custom", "failed")
 	w.kill("failed", "retry", "failed.again")
-	require.NoError(t, w.root.Ask(t.Context(), protocol.OpSeek, "pay", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Partition: 1, Position: protocol.Start}}}, &protocol.SeekReply{}))
+	require.NoError(t, raw.Of(w.root).Ask(t.Context(), protocol.OpSeek, "pay", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Partition: 1, Position: protocol.Start}}}, &protocol.SeekReply{}))
 	return w
 }
 
@@ -283,7 +284,7 @@ func TestDenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 		}
 		delayedKey := func(c *client.Client) string {
 			var reply protocol.ScheduleListReply
-			require.NoError(t, c.Ask(ctx, protocol.OpScheduleList, "pay", &protocol.ScheduleList{}, &reply))
+			require.NoError(t, raw.Of(c).Ask(ctx, protocol.OpScheduleList, "pay", &protocol.ScheduleList{}, &reply))
 			return reply.Items[0].Key
 		}
 		require.Empty(t, delayedKey(denied(protocol.RightRead, "pay")))
@@ -313,7 +314,7 @@ func TestDenyOfOneRightHoldsWhereAnotherIsAllowed(t *testing.T) {
 		}
 		w.user("support", 0, on(access.ResourceTopic, "failed", protocol.RightRead, protocol.RightDescribe), on(access.ResourceGroup, "g", protocol.RightDelete))
 		require.NoError(t, firstRead(ctx, w.login("support"), "failed"))
-		err = w.login("support").Ask(ctx, protocol.OpGroupDelete, "g", nil, &protocol.GroupDeleted{})
+		err = raw.Of(w.login("support")).Ask(ctx, protocol.OpGroupDelete, "g", nil, &protocol.GroupDeleted{})
 		require.ErrorIs(t, err, protocol.Denied, "it has offsets in a topic that the user may not read")
 	})
 }
@@ -423,7 +424,7 @@ func TestDenyExcludesTopicsFromGroupTotals(t *testing.T) {
 			info, err := c.DescribeGroup(ctx, "both")
 			require.NoError(t, err)
 			var list protocol.GroupListReply
-			require.NoError(t, c.Ask(ctx, protocol.OpGroupList, "", &protocol.TopicList{}, &list))
+			require.NoError(t, raw.Of(c).Ask(ctx, protocol.OpGroupList, "", &protocol.TopicList{}, &list))
 			require.Equal(t, info.Summary, list.Items[0])
 			want := [2]uint32{topics, 2 * topics}
 			require.Equal(t, want, [2]uint32{info.Summary.Topics, info.Summary.Partitions}, user)

@@ -247,7 +247,7 @@ func TestGroupSeekMovesRunningMembers(t *testing.T) {
 		e := p.refused(p.call(protocol.OpSeek, 0, 0, "t", &seek))
 		require.Equal(t, []any{protocol.OffsetOutOfRange, uint64(0), uint64(3)}, []any{e.Code, e.From, e.To}, "what there is")
 		bad := append((&protocol.Seek{Group: "g", Items: seek.Items[:1]}).AppendTo(nil)[:11], 9) // a position of no kind
-		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpSeek, 0, 0, "t", raw(append(bad, make([]byte, 8)...)))).Code)
+		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpSeek, 0, 0, "t", encoded(append(bad, make([]byte, 8)...)))).Code)
 		require.Equal(t, protocol.UnknownPartition, p.refused(p.call(protocol.OpSeek, 0, 0, "t", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Partition: 2}}})).Code)
 		require.Equal(t, uint64(2), p.committed("t", "g", 0)[0].Committed, "all or nothing")
 		seek.Group, seek.Items = "alone", seek.Items[:1]
@@ -271,7 +271,7 @@ func TestGroupInvalidDeletionsAreRefused(t *testing.T) {
 		for name, want := range map[string]protocol.Code{"": protocol.BadName, strings.Repeat("g", protocol.MaxGroup+1): protocol.BadName} {
 			require.Equal(t, want, p.refused(p.call(protocol.OpGroupDelete, 0, 0, name, nil)).Code)
 		}
-		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpGroupDelete, 0, 0, "alone", raw("x"))).Code)
+		require.Equal(t, protocol.BadRequest, p.refused(p.call(protocol.OpGroupDelete, 0, 0, "alone", encoded("x"))).Code)
 		var gone protocol.GroupDeleted
 		for _, want := range []uint32{1, 0} {
 			require.NoError(t, gone.Decode(p.must(p.call(protocol.OpGroupDelete, 0, 0, "alone", nil))))

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -37,7 +38,7 @@ func TestHealthPagesThroughManyTopicsAndNamesTen(t *testing.T) {
 		var problems []adminwire.HealthProblem
 		ask, pages := adminwire.Health{}, 0
 		for page := (adminwire.HealthReply{More: true}); page.More; pages++ {
-			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, "", &ask, &page))
+			require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpHealth, "", &ask, &page))
 			problems = append(problems, page.Problems...)
 			for _, item := range page.Topics {
 				listed, ask.After = append(listed, item.Topic), item.Topic

@@ -80,8 +80,8 @@ func hostile(handle uint32) map[string]attack {
 		"unknown opcode":           {request(0x7777, 0, 0, 1, 0, "", nil), protocol.Unsupported},
 		"opcode of later":          {request(protocol.OpVerify, 0, 0, 1, 0, "t", nil), protocol.Unsupported},
 		"OPEN without arguments":   {request(protocol.OpOpen, 0, 0, 1, 0, "t", nil), protocol.BadRequest},
-		"OPEN with too much":       {request(protocol.OpOpen, 0, 0, 1, 0, "t", raw(make([]byte, 6))), protocol.BadRequest},
-		"settings of 4 G items":    {request(protocol.OpTopicCreate, 0, 0, 1, 0, "x", raw{0xFF, 0xFF, 0xFF, 0xFF}), protocol.BadRequest},
+		"OPEN with too much":       {request(protocol.OpOpen, 0, 0, 1, 0, "t", encoded(make([]byte, 6))), protocol.BadRequest},
+		"settings of 4 G items":    {request(protocol.OpTopicCreate, 0, 0, 1, 0, "x", encoded{0xFF, 0xFF, 0xFF, 0xFF}), protocol.BadRequest},
 		"setting out of range":     {request(protocol.OpTopicCreate, 0, 0, 1, 0, "x", &protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1 << 40}}), protocol.BadRequest},
 		"setting twice":            {request(protocol.OpTopicCreate, 0, 0, 1, 0, "x", &protocol.TopicSettings{floor(1), floor(1)}), protocol.BadRequest},
 		"unknown setting":          {request(protocol.OpTopicCreate, 0, 0, 1, 0, "x", &protocol.TopicSettings{{ID: 999, Value: 1}}), protocol.BadRequest},
@@ -93,7 +93,7 @@ func hostile(handle uint32) map[string]attack {
 		"CREDIT for nothing":       {header(0x61, 0, 0, 1000), 0},
 		"CREDIT with flags":        {func() []byte { h := header(0x61, 0, 0, 1); h[8] = 1; return h }(), protocol.Unsupported},
 		"PONG unasked":             {header(0x91, 0, 0, 0), 0},
-		"UNSUBSCRIBE short":        {request(protocol.OpUnsubscribe, 0, 0, 1, 0, "", raw{1}), protocol.BadRequest},
+		"UNSUBSCRIBE short":        {request(protocol.OpUnsubscribe, 0, 0, 1, 0, "", encoded{1}), protocol.BadRequest},
 		"OFFSETS of nothing":       {request(protocol.OpOffsets, 0, 0, 1, 0, "t", &protocol.Offsets{}), protocol.BadRequest},
 	}
 	maps.Copy(m, hostileQueues(handle))
@@ -140,9 +140,9 @@ func hostileQueues(handle uint32) map[string]attack {
 		"QUEUE_SUBSCRIBE without a queue": {subscribe(func(m *protocol.QueueSubscribe) { m.Spec.Name = "" }), protocol.BadName},
 		"QUEUE_SUBSCRIBE beyond the end":  {subscribe(func(m *protocol.QueueSubscribe) { m.Spec.From = protocol.At(1 << 60) }), protocol.OffsetOutOfRange},
 		"SETTLE of no subscription":       {ask(protocol.OpSettle, "", &protocol.Settle{Subscription: 77, Items: []protocol.SettleItem{{}}}), protocol.UnknownSubscription},
-		"SETTLE of 4 G items":             {ask(protocol.OpSettle, "", raw{0, 0, 0, 1, 0xFF, 0xFF, 0xFF, 0xFF}), protocol.BadRequest},
+		"SETTLE of 4 G items":             {ask(protocol.OpSettle, "", encoded{0, 0, 0, 1, 0xFF, 0xFF, 0xFF, 0xFF}), protocol.BadRequest},
 		"SETTLE with flags":               {request(protocol.OpSettle, 4, 0, 1, 0, "", &protocol.Settle{}), protocol.Unsupported},
-		"SETTLE of 3 bytes":               {ask(protocol.OpSettle, "", raw{1, 2, 3}), protocol.BadRequest},
+		"SETTLE of 3 bytes":               {ask(protocol.OpSettle, "", encoded{1, 2, 3}), protocol.BadRequest},
 		"PEEK of no topic":                {ask(protocol.OpPeek, "none", &protocol.Peek{Name: "q"}), protocol.UnknownTopic},
 		"PEEK of no partition":            {ask(protocol.OpPeek, "t", &protocol.Peek{Partition: 1 << 31, Name: "q"}), protocol.UnknownPartition},
 		"PEEK of no queue":                {ask(protocol.OpPeek, "t", &protocol.Peek{Name: "q"}), protocol.UnknownSubscription},
@@ -164,17 +164,17 @@ func hostileQueues(handle uint32) map[string]attack {
 	}
 	for _, row := range protocol.Opcodes {
 		if row.Opcode >= protocol.OpQueueSubscribe && row.Opcode <= protocol.OpTrace && row.Since != 0 {
-			m[row.Name+" cut short"] = attack{ask(row.Opcode, "t", raw{0, 0}), protocol.BadRequest}
+			m[row.Name+" cut short"] = attack{ask(row.Opcode, "t", encoded{0, 0}), protocol.BadRequest}
 		}
 	}
 	// Its only argument is a name, and two zero bytes are a complete, empty name.
-	m["CRON_DELETE cut short"] = attack{ask(protocol.OpCronDelete, "t", raw{0, 9}), protocol.BadRequest}
+	m["CRON_DELETE cut short"] = attack{ask(protocol.OpCronDelete, "t", encoded{0, 9}), protocol.BadRequest}
 	return m
 }
 
-type raw []byte
+type encoded []byte
 
-func (r raw) AppendTo(b []byte) []byte { return append(b, r...) }
+func (r encoded) AppendTo(b []byte) []byte { return append(b, r...) }
 
 func TestBadInputIsAnsweredOrDisconnected(t *testing.T) {
 	const handle = 1
@@ -254,7 +254,7 @@ func TestHandshakeRefusesEarlyOrInvalidFrames(t *testing.T) {
 		"STATS before HELLO":        {request(protocol.OpStats, 0, 0, 1, 0, "", nil), protocol.Unauthenticated},
 		"AUTH":                      {request(protocol.OpAuth, 0, 0, 1, 0, "", nil), protocol.Unsupported},
 		"HELLO of version 2":        {request(protocol.OpHello, 0, 0, 1, 0, "", &protocol.Hello{MinVersion: 2, MaxVersion: 3}), protocol.Unsupported},
-		"HELLO cut short":           {request(protocol.OpHello, 0, 0, 1, 0, "", raw{1}), protocol.BadRequest},
+		"HELLO cut short":           {request(protocol.OpHello, 0, 0, 1, 0, "", encoded{1}), protocol.BadRequest},
 		"frame of 4 KiB + 1":        {header(0x11, 0, 4097-protocol.HeaderSize, 0), protocol.TooLarge},
 		"frame of 4 GiB":            {header(0x11, 0, 1<<32-1, 0), protocol.TooLarge},
 		"neither protocol":          {[]byte("GET / HTTP/1.1\r\n\r\n"), protocol.BadFrame},

@@ -14,12 +14,12 @@ import (
 
 // malformed are arguments, keys and flags that no request means.
 var malformed = struct {
-	args  []raw
+	args  []encoded
 	keys  []string
 	flags []uint16
 }{
-	args: []raw{nil, {0}, {0, 0}, make(raw, 7), make(raw, 64), bytes.Repeat([]byte{0xFF}, 4), bytes.Repeat([]byte{0xFF}, 200),
-		append(make(raw, 9), bytes.Repeat([]byte{0xFF}, 40)...), append(bytes.Repeat([]byte{0x01}, 30), 0xFF, 0xFF, 0xFF, 0xFF)},
+	args: []encoded{nil, {0}, {0, 0}, make(encoded, 7), make(encoded, 64), bytes.Repeat([]byte{0xFF}, 4), bytes.Repeat([]byte{0xFF}, 200),
+		append(make(encoded, 9), bytes.Repeat([]byte{0xFF}, 40)...), append(bytes.Repeat([]byte{0x01}, 30), 0xFF, 0xFF, 0xFF, 0xFF)},
 	keys:  []string{"", "t", "none", "../x", "\x00", strings.Repeat("k", 4000)},
 	flags: []uint16{0, 0xFFFF},
 }

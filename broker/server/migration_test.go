@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -141,7 +142,8 @@ func TestHealthNamesTopicsThatSurviveNoLostNode(t *testing.T) {
 		cluster.Settle()
 		ask := func(key, topic string) string {
 			var reply adminwire.HealthReply
-			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, key, &adminwire.Health{Topic: topic}, &reply))
+			require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpHealth, key,
+				&adminwire.Health{Topic: topic}, &reply))
 			return fmt.Sprint(health.TakeWarnings(&reply))
 		}
 		require.Contains(t, ask(health.NoticeCheck, ""), "fewer than 3 replicas: one, two;")

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -103,7 +104,7 @@ millrace cluster status orders -o json # leader, term and replicas of each parti
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				ctx, cancel := c.Deadline(ctx)
 				defer cancel()
-				s, err := adminwire.AskStatus(ctx, cl, topic)
+				s, err := adminwire.AskStatus(ctx, raw.Of(cl), topic)
 				if err != nil {
 					return verb.Advise(ctx, c, cl, topic, err)
 				}
@@ -295,7 +296,7 @@ var clusterTransferCommand = cli.Command{
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				ctx, cancel := c.Deadline(ctx)
 				defer cancel()
-				if err := cl.Ask(ctx, protocol.OpClusterTransfer, topic, &m, nil); err != nil {
+				if err := raw.Of(cl).Ask(ctx, protocol.OpClusterTransfer, topic, &m, nil); err != nil {
 					return verb.Advise(ctx, c, cl, topic, err)
 				}
 				facts := struct {

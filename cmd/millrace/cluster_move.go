@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -72,7 +73,7 @@ millrace cluster move audit/0 --cancel # keep the replicas that it had, unless t
 func askChange(ctx context.Context, c *cli.Call, cl *client.Client, topic string, m *adminwire.Change) (reply adminwire.ChangeReply, err error) {
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
-	err = cl.Ask(ctx, protocol.OpClusterChange, topic, m, &reply)
+	err = raw.Of(cl).Ask(ctx, protocol.OpClusterChange, topic, m, &reply)
 	return reply, err
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -31,7 +32,7 @@ type observer struct {
 func (o *observer) status(ctx context.Context, topic string, from uint32) (*adminwire.Status, error) {
 	ask := func(cl *client.Client) (*adminwire.Status, error) {
 		s := new(adminwire.Status)
-		return s, cl.Ask(ctx, protocol.OpClusterStatus, topic, &adminwire.StatusRequest{From: from}, s)
+		return s, raw.Of(cl).Ask(ctx, protocol.OpClusterStatus, topic, &adminwire.StatusRequest{From: from}, s)
 	}
 	s, err := ask(o.client)
 	if err != nil || isCurrent(s) {

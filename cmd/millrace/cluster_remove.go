@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -72,7 +73,7 @@ func removeNode(ctx context.Context, c *cli.Call, m *adminwire.Change, wait bool
 	err := verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
 		request, cancel := c.Deadline(ctx)
 		defer cancel()
-		if before, err = adminwire.AskStatus(request, cl, ""); err != nil {
+		if before, err = adminwire.AskStatus(request, raw.Of(cl), ""); err != nil {
 			return err
 		}
 		reply, err := askChange(ctx, c, cl, "", m)

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -113,7 +114,7 @@ func (v *verification) compare(ctx context.Context, c *cli.Call, cl *client.Clie
 		ctx, cancel := c.Deadline(ctx)
 		defer cancel()
 		step := new(adminwire.Comparison)
-		return step, cl.Ask(ctx, protocol.OpClusterVerify, topic, m, step)
+		return step, raw.Of(cl).Ask(ctx, protocol.OpClusterVerify, topic, m, step)
 	})
 	if err != nil {
 		return nil, err

@@ -9,6 +9,7 @@ import (
 
 	report "github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -97,7 +98,7 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 	}
 	facts.Notices = report.Notices(stats.Items)
 	var reply adminwire.HealthReply
-	if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &adminwire.Health{}, &reply); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpHealth, report.NoticeCheck, &adminwire.Health{}, &reply); err != nil {
 		return err
 	}
 	facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -120,7 +121,7 @@ func readSchema(ctx context.Context, c *cli.Call, name string) ([]byte, error) {
 // because the broker would refuse such messages from now on. A failing message, or a check that cannot be made, stops
 // schema set unless anyway is set (--yes or --mode warn). An unknown topic and an interrupt always stop it.
 func checkBeforeSet(ctx context.Context, c *cli.Call, cl *client.Client, document []byte, recent int64, anyway bool) error {
-	check, err := cl.CheckSchema(ctx, c.Args[0], document, uint64(recent))
+	check, err := raw.Of(cl).CheckSchema(ctx, c.Args[0], document, uint64(recent))
 	switch {
 	case errors.Is(err, protocol.UnknownTopic), ctx.Err() != nil:
 		return err
@@ -138,7 +139,7 @@ func checkBeforeSet(ctx context.Context, c *cli.Call, cl *client.Client, documen
 }
 
 // printSchemaCheck prints the messages that fail a schema, each with the rule that it breaks, and the totals.
-func printSchemaCheck(w io.Writer, check *client.SchemaCheck) {
+func printSchemaCheck(w io.Writer, check *raw.SchemaCheck) {
 	for _, f := range check.Failures {
 		where := f.Address.String()
 		if f.Cron != "" {
@@ -176,7 +177,7 @@ var schemaCheckCommand = cli.Command{
 						return err
 					}
 				}
-				check, err := cl.CheckSchema(ctx, c.Args[0], s.Document, uint64(*recent))
+				check, err := raw.Of(cl).CheckSchema(ctx, c.Args[0], s.Document, uint64(*recent))
 				if err != nil {
 					return err
 				}
@@ -207,7 +208,7 @@ type schemaFailureFacts struct {
 
 // schemaCheckFactsOf converts the result of a check to its JSON form. A failure in the message of a recurring schedule
 // has the schedule's name in place of an address.
-func schemaCheckFactsOf(topic string, check *client.SchemaCheck) schemaCheckFacts {
+func schemaCheckFactsOf(topic string, check *raw.SchemaCheck) schemaCheckFacts {
 	facts := schemaCheckFacts{Topic: topic, Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailureFacts{}}
 	for _, f := range check.Failures {
 		one := schemaFailureFacts{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}

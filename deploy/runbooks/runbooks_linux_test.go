@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -251,7 +252,7 @@ func await(t *testing.T, what string, done func() bool) {
 func (s *site) awaitInSync(c *client.Client, nodes int) (status *adminwire.Status) {
 	await(s.t, "all replicas", func() bool {
 		var err error
-		status, err = adminwire.AskStatus(s.t.Context(), c, "orders")
+		status, err = adminwire.AskStatus(s.t.Context(), raw.Of(c), "orders")
 		return err == nil && len(status.Nodes) == nodes && status.WithoutLeader+status.UnderReplicated == 0 &&
 			!slices.ContainsFunc(status.Nodes, func(n adminwire.Node) bool { return !n.Up || n.Client == "" }) &&
 			!slices.ContainsFunc(status.Partitions, func(p adminwire.Partition) bool { return len(p.Replicas) != 3 })

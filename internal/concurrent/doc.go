@@ -1,3 +1,3 @@
 // Package concurrent has small tools for goroutines: bounded parallel loops, a sleep that can be cancelled, wake-up
-// signals, and values that only a lock can reach.
+// signals, times that keep their order, and values that only a lock can reach.
 package concurrent

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
@@ -173,7 +174,9 @@ func (s *scene) delay(op protocol.Opcode, send sender, meanwhile func()) (before
 type sender func(*scene, *client.Client, protocol.Opcode) error
 
 func ask(key string, m interface{ AppendTo([]byte) []byte }) sender {
-	return func(s *scene, c *client.Client, op protocol.Opcode) error { return c.Ask(s.Context(), op, key, m, nil) }
+	return func(s *scene, c *client.Client, op protocol.Opcode) error {
+		return raw.Of(c).Ask(s.Context(), op, key, m, nil)
+	}
 }
 
 var (
@@ -294,7 +297,7 @@ func TestUnusedBindingsAreLimitedAndExpire(t *testing.T) {
 		c := testenv.Start(t).Client(client.RequestTimeout(time.Second))
 		large := &binding.Scope{Opcode: protocol.OpTopicTrim, Confirmed: true, Ends: make([]binding.End, protocol.MaxPartitions-1)}
 		bind := func() error {
-			return c.Ask(t.Context(), protocol.OpBind, "t", &binding.Request{Opcode: large.Opcode, Scope: large.String()}, nil)
+			return raw.Of(c).Ask(t.Context(), protocol.OpBind, "t", &binding.Request{Opcode: large.Opcode, Scope: large.String()}, nil)
 		}
 		for range 16 {
 			require.NoError(t, bind())

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -289,12 +290,12 @@ func TestUserWithoutRightsRecordsNoRepeat(t *testing.T) {
 		guest := c.Nodes[0].Client(client.User("guest", "a long password"))
 		commit := func() uint64 {
 			testenv.Sleep(time.Second)
-			return must(adminwire.AskStatus(t.Context(), s.admin, "")).Metadata.Commit
+			return must(adminwire.AskStatus(t.Context(), raw.Of(s.admin), "")).Metadata.Commit
 		}
 		before := commit()
-		must(binding.Continue(t.Context(), guest, binding.Attempt{Request: 7, Number: 1}))
+		must(binding.Continue(t.Context(), raw.Of(guest), binding.Attempt{Request: 7, Number: 1}))
 		require.Equal(t, before, commit())
-		must(binding.Continue(t.Context(), s.admin, binding.Attempt{Request: 7, Number: 1}))
+		must(binding.Continue(t.Context(), raw.Of(s.admin), binding.Attempt{Request: 7, Number: 1}))
 		require.Equal(t, before+1, commit())
 	})
 }

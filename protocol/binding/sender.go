@@ -102,7 +102,7 @@ func (s *Sender) Bind(hello *protocol.HelloReply, ask func(*Request) ([]byte, er
 	return reply.Handle, nil
 }
 
-// Client is a *client.Client.
+// Client is the Go client's connection, or a raw.Client.
 type Client interface {
 	Broker(context.Context) (protocol.HelloReply, error)
 	Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error

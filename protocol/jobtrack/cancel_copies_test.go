@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -48,7 +49,8 @@ func newRedrivenCopies(t *testing.T, jobs int) *redrivenCopies {
 func (r *redrivenCopies) cancelAll(readTime time.Duration) error {
 	r.readTime.Store(int64(readTime))
 	defer r.readTime.Store(0)
-	return r.c.Ask(r.Context(), protocol.OpMessageCancel, "t", &jobwire.Selection{Name: "q", Offsets: r.offsets}, nil)
+	return raw.Of(r.c).Ask(r.Context(), protocol.OpMessageCancel, "t",
+		&jobwire.Selection{Name: "q", Offsets: r.offsets}, nil)
 }
 
 func TestSlowDeadLettersDoNotPreventACancellation(t *testing.T) {

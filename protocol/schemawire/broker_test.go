@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 	"github.com/millrace-mq/millrace/storage"
@@ -168,7 +169,7 @@ func TestSchemaRefusesNothingThatWasAccepted(t *testing.T) {
 		require.NoError(t, err)
 		testenv.Sleep(3 * time.Minute)
 		require.Equal(t, []string{"id", "repeated", "delayed", "cron"}, values(t, c, "t"))
-		check, err := c.CheckSchema(ctx, "t", []byte(integers), 2)
+		check, err := raw.Of(c).CheckSchema(ctx, "t", []byte(integers), 2)
 		require.NoError(t, err)
 		require.EqualValues(t, 3, check.Failed)
 		require.Equal(t, "n", check.Failures[2].Cron)
@@ -362,7 +363,7 @@ func TestSchemaRefusesBatchesWithAnApplicationsCodec(t *testing.T) {
 		require.Equal(t, "codec", rule)
 
 		testenv.Sleep(time.Second)
-		check, err := c.CheckSchema(t.Context(), "t", []byte(integers), 10)
+		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
 		require.NoError(t, err)
 		require.Equal(t, [2]uint64{1, 1}, [2]uint64{check.Checked, check.Failed})
 		require.Equal(t, "codec", check.Failures[0].Rule)
@@ -374,9 +375,9 @@ func TestSchemaCheckReadsCompressedBatches(t *testing.T) {
 		c := testenv.Start(t).Client()
 		create(t, c, client.TopicPartitions(1), client.TopicCompress(true))
 		require.NoError(t, send(t, producer(t, c), message(fmt.Sprintf("%5000d", 1))))
-		check, err := c.CheckSchema(t.Context(), "t", []byte(integers), 10)
+		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
 		require.NoError(t, err)
-		require.Equal(t, client.SchemaCheck{Checked: 1}, check)
+		require.Equal(t, raw.SchemaCheck{Checked: 1}, check)
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -178,9 +179,9 @@ func TestAReleasedClientIsNotShownTheRevisionOfASchedule(t *testing.T) {
 		c := testenv.Start(t).Client()
 		deploy(t, c, "t", 2)
 		var page cronwire.ListReply
-		require.NoError(t, c.Ask(t.Context(), protocol.OpCronList, "t", &cronwire.List{}, &page))
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpCronList, "t", &cronwire.List{}, &page))
 		var reply cronwire.PutReply
-		require.NoError(t, c.Ask(t.Context(), protocol.OpCronPut, "t", &page.Items[0].Spec, &reply))
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpCronPut, "t", &page.Items[0].Spec, &reply))
 		require.False(t, reply.Changed)
 		requireDeployed(t, c, "t", 2)
 	})

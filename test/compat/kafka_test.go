@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -24,7 +25,7 @@ func requireKafkaData(t *testing.T, c *client.Client, members int) {
 	require.NoError(t, err)
 	require.Subset(t, info.Settings, protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 60_000}, {ID: protocol.SettingMaxCompactionLag, Value: 120_000}})
 	var topic settingrules.TopicLabelReply
-	require.NoError(t, c.Ask(t.Context(), protocol.OpTopicLabels, "prices", nil, &topic))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpTopicLabels, "prices", nil, &topic))
 	require.Equal(t, settingrules.Labels{"kafka.max.compaction.lag.ms": "120000", "kafka.min.compaction.lag.ms": "60000"}, topic.Labels)
 
 	for _, name := range []string{"events", "copy"} {
@@ -45,7 +46,7 @@ func requireKafkaData(t *testing.T, c *client.Client, members int) {
 
 		request := fmt.Appendf(nil, `{"verb":"offsets","offsets":[{"topic":"prices","partition":%d}]}`, n)
 		var part txn.Part
-		require.NoError(t, c.Ask(t.Context(), protocol.OpGroupCall, name, &txn.Part{Total: uint32(len(request)), Data: request}, &part))
+		require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpGroupCall, name, &txn.Part{Total: uint32(len(request)), Data: request}, &part))
 		var reply kafkawire.GroupReply
 		require.NoError(t, json.Unmarshal(part.Data, &reply))
 		require.Equal(t, []kafkawire.Offset{{Offset: 1, Metadata: fmt.Append(nil, "round ", n)}}, reply.Offsets)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -38,7 +39,7 @@ func (u unfinished) finishWaitingRewind() {
 	require.Equal(t, protocol.QueueCounts{Accepted: 4, Acked: 3, Leased: 1}, u.counts(topic, "waiting"))
 	// Queue.Cancel would repeat its request, because the replay makes the job ready again.
 	leased := jobwire.Selection{Name: "waiting", Offsets: []uint64{3}}
-	require.NoError(t, u.c.Ask(t.Context(), protocol.OpMessageCancel, topic, &leased, nil))
+	require.NoError(t, raw.Of(u.c).Ask(t.Context(), protocol.OpMessageCancel, topic, &leased, nil))
 	require.Equal(t, []string{"b#1", "c#1", "d#1"}, workOn(t, u.c, topic, "waiting", 3))
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -37,7 +38,7 @@ func requireUnexamined(t *testing.T, data string) {
 func finishBacklog(t *testing.T, c *client.Client) {
 	require.Equal(t, backlogMatches, workOn(t, c, "backlog", "q", len(backlogMatches)))
 	var q activity.Queue
-	require.NoError(t, c.Ask(t.Context(), protocol.OpSubscriptionActivity, "backlog", &protocol.SubscriptionName{Name: "q"}, &q))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpSubscriptionActivity, "backlog", &protocol.SubscriptionName{Name: "q"}, &q))
 	require.Zero(t, q.Unexamined)
 	require.EqualValues(t, backlogMessages-len(backlogMatches), q.Filtered)
 }

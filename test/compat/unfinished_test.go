@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -81,7 +82,7 @@ func (u unfinished) commit(name string) {
 	info, err := u.c.DescribeTransaction(u.t.Context(), u.named(name))
 	require.NoError(u.t, err)
 	end := txn.EndRequest{Producer: txn.Producer{ID: info.ProducerID, Epoch: info.Epoch}, Commit: true, RaiseEpoch: true}
-	require.NoError(u.t, u.c.Ask(u.t.Context(), protocol.OpTxnEnd, info.ID, &end, nil))
+	require.NoError(u.t, raw.Of(u.c).Ask(u.t.Context(), protocol.OpTxnEnd, info.ID, &end, nil))
 }
 
 // awaitTransfers requires that readers get exactly the messages of these transactions, from both partitions.

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -106,12 +107,12 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 // leadEverything makes a node the leader of the metadata and of every partition of the load.
 func leadEverything(t *testing.T, c *client.Client, n *nodeProcess) {
 	require.EventuallyWithT(t, func(try *assert.CollectT) {
-		status, err := adminwire.AskStatus(t.Context(), c, loadTopic)
+		status, err := adminwire.AskStatus(t.Context(), raw.Of(c), loadTopic)
 		require.NoError(try, err)
 		require.Len(try, status.Partitions, loadPartitions)
 		for _, p := range append(status.Partitions, status.Metadata) {
 			if !assert.Equal(try, n.Client, p.Leader, "%s/%d", p.Topic, p.Partition) {
-				assert.NoError(try, c.Ask(t.Context(), protocol.OpClusterTransfer, p.Topic, &adminwire.Transfer{Partition: p.Partition, To: n.Client}, nil))
+				assert.NoError(try, raw.Of(c).Ask(t.Context(), protocol.OpClusterTransfer, p.Topic, &adminwire.Transfer{Partition: p.Partition, To: n.Client}, nil))
 			}
 		}
 	}, patience, poll)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/test/testenv/freeport"
@@ -80,7 +81,7 @@ func (n *nodeProcess) awaitLevel(t *testing.T, level meta.Level) {
 	defer func() { require.NoError(t, c.Close()) }()
 	require.Eventually(t, func() bool {
 		var reply rpc.PreflightReply
-		return c.Ask(t.Context(), protocol.OpPreflight, "", &rpc.Preflight{}, &reply) == nil && meta.Level(reply.Level) == level
+		return raw.Of(c).Ask(t.Context(), protocol.OpPreflight, "", &rpc.Preflight{}, &reply) == nil && meta.Level(reply.Level) == level
 	}, patience, poll)
 }
 

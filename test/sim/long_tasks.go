@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -65,7 +66,7 @@ func (r *run) storeBulk(ctx context.Context, p *workload.Process, topic string) 
 			return nil, err
 		}
 	}
-	s, err := adminwire.AskStatus(ctx, p.Client, topic)
+	s, err := adminwire.AskStatus(ctx, raw.Of(p.Client), topic)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +155,7 @@ func (r *run) checkReplacement(ctx context.Context) error {
 
 // copyProgressOf returns nil if the status fails or shows no progress.
 func copyProgressOf(ctx context.Context, p *workload.Process, n *node) *adminwire.CopyProgress {
-	s, err := adminwire.AskStatus(ctx, p.Client, "")
+	s, err := adminwire.AskStatus(ctx, raw.Of(p.Client), "")
 	if err != nil {
 		return nil
 	}

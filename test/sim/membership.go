@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -42,7 +43,7 @@ func anyPartition(ctx context.Context, p *workload.Process, rng *rand.Rand) (adm
 	if len(topics) == 0 {
 		return adminwire.Partition{}, errors.New("there is no topic")
 	}
-	s, err := adminwire.AskStatus(ctx, p.Client, workload.OneOf(rng, topics...))
+	s, err := adminwire.AskStatus(ctx, raw.Of(p.Client), workload.OneOf(rng, topics...))
 	if err != nil || len(s.Partitions) == 0 {
 		return adminwire.Partition{}, errors.Join(err, errors.New("no partition is known"))
 	}
@@ -96,7 +97,7 @@ func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process,
 		return err
 	}
 	c.pass(time.Second)
-	s, err := adminwire.AskStatus(ctx, p.Client, before.Topic)
+	s, err := adminwire.AskStatus(ctx, raw.Of(p.Client), before.Topic)
 	if err != nil || len(s.Partitions) <= int(before.Partition) {
 		return err
 	}

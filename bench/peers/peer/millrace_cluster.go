@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
@@ -57,11 +58,11 @@ func (c *millraceCluster) Stop() {
 func (c *millraceCluster) Leader() (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	all, err := adminwire.AskStatus(ctx, c.admin, "")
+	all, err := adminwire.AskStatus(ctx, raw.Of(c.admin), "")
 	if err != nil {
 		return 0, err
 	}
-	s, err := adminwire.AskStatus(ctx, c.admin, millraceTopic)
+	s, err := adminwire.AskStatus(ctx, raw.Of(c.admin), millraceTopic)
 	if err != nil {
 		return 0, err
 	}
@@ -80,7 +81,7 @@ func (c *millraceCluster) Transfer() error {
 	if err != nil {
 		return err
 	}
-	return c.admin.Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &adminwire.Transfer{To: c.clients[(leader+1)%3]}, nil)
+	return raw.Of(c.admin).Ask(context.Background(), protocol.OpClusterTransfer, millraceTopic, &adminwire.Transfer{To: c.clients[(leader+1)%3]}, nil)
 }
 
 func (c *millraceCluster) Sender() (func([]byte) error, error) {

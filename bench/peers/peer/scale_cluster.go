@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
@@ -40,7 +41,7 @@ func (m *members) open(node int) *client.Client {
 
 func (m *members) await(done func(*adminwire.Status) bool) {
 	m.until(m.maxPause, func() bool {
-		s, err := adminwire.AskStatus(m.ctx, m.admin, "")
+		s, err := adminwire.AskStatus(m.ctx, raw.Of(m.admin), "")
 		return err == nil && done(s)
 	})
 }

@@ -21,6 +21,7 @@ import (
 	monitoring "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -495,7 +496,7 @@ func TestOverviewShowsOnlyWhatTheUserMayDescribe(t *testing.T) {
 		testenv.Sleep(15 * time.Second)
 		for key, want := range map[string]activity.Outages{"": {Hidden: true}, "secret.single": {}} {
 			var got activity.Outages
-			require.NoError(t, c.Nodes[0].Client(client.User("app", password)).Ask(t.Context(), protocol.OpUnavailable, key, &protocol.TopicList{}, &got))
+			require.NoError(t, raw.Of(c.Nodes[0].Client(client.User("app", password))).Ask(t.Context(), protocol.OpUnavailable, key, &protocol.TopicList{}, &got))
 			require.Equal(t, want, got)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 )
@@ -68,7 +69,7 @@ func getBinding(a admin, in *bindingInput) (bindingResult, error) {
 	if err := valid(key); err != nil {
 		return bindingResult{}, err
 	}
-	ctx, err := binding.Observe(a.ctx, a.Client, op, key, in.Name)
+	ctx, err := binding.Observe(a.ctx, raw.Of(a.Client), op, key, in.Name)
 	return bindingResult{binding.From(ctx).String()}, err
 }
 

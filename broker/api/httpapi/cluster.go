@@ -3,6 +3,7 @@ package httpapi
 import (
 	"errors"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
@@ -19,7 +20,7 @@ type clusterState struct {
 // getCluster returns the status of the cluster. A standalone broker refuses the request as unsupported, which becomes
 // clustered: false.
 func getCluster(a admin, in *clusterInput) (clusterState, error) {
-	status, err := adminwire.AskStatus(a.ctx, a.Client, in.Topic)
+	status, err := adminwire.AskStatus(a.ctx, raw.Of(a.Client), in.Topic)
 	if errors.Is(err, protocol.Unsupported) {
 		return clusterState{}, nil
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
@@ -110,7 +111,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	}
 	var last protocol.Address
 	examined, scanned := 0, 0
-	flows := jobtrack.NewCancellationChecker(a.Client, time.Now)
+	flows := jobtrack.NewCancellationChecker(raw.Of(a.Client), time.Now)
 	err = s.Examine(a.ctx, from, func(d *jobs.Letter) error {
 		selected := s.Match(d)
 		// The page ends when enough has been examined, or when a selected letter no longer fits.

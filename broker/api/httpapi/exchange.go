@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -167,6 +168,14 @@ type admin struct {
 	available *manage.Availability // skips nothing, except under withPartial
 }
 
+// Ask is raw.Client.Ask.
+func (a admin) Ask(
+	ctx context.Context, op protocol.Opcode, key string,
+	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
+) error {
+	return raw.Of(a.Client).Ask(ctx, op, key, ask, answer)
+}
+
 // withClient adapts an administrative handler to the route table. It gives the handler a client with a connection of
 // its own, because a slow request would block a shared one. Large responses of the broker count against the memory
 // budget; if they do not fit, the handler is cancelled and runs again later.
@@ -183,7 +192,7 @@ func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange
 		if err != nil {
 			return out, err
 		}
-		ctx, err = x.continueAttempt(ctx, c)
+		ctx, err = x.continueAttempt(ctx, raw.Of(c))
 		if err == nil {
 			out, err = serve(admin{x, c, ctx, new(manage.Availability)}, in)
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -178,11 +179,11 @@ func TestALeaderThatIsCutOffReportsNoStatus(t *testing.T) {
 			on[0].ok(postBatch, `{"value":1,"partition":0}`)
 			on[0].ok("POST" + q + "/receive")
 			cl := c.Nodes[0].Client()
-			require.NoError(t, cl.Ask(t.Context(), op, "t", request, nil))
+			require.NoError(t, raw.Of(cl).Ask(t.Context(), op, "t", request, nil))
 			c.Nodes[0].Isolate() // it cannot know whether another leader has taken the job's ack
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
-			require.Error(t, cl.Ask(ctx, op, "t", request, nil))
+			require.Error(t, raw.Of(cl).Ask(ctx, op, "t", request, nil))
 			c.Heal()
 		})
 	}
@@ -195,7 +196,7 @@ func TestAWatcherThatFallsBehindIsToldSo(t *testing.T) {
 		cl := a.broker.Client()
 		var changes jobwire.Changes
 		watch := func() {
-			require.NoError(t, cl.Ask(t.Context(), protocol.OpJobWatch, "t", &jobwire.Watch{Queue: jobwire.Queue{Name: "q"}, Cursor: changes.Cursor}, &changes))
+			require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpJobWatch, "t", &jobwire.Watch{Queue: jobwire.Queue{Name: "q"}, Cursor: changes.Cursor}, &changes))
 		}
 		watch()
 		for range 3 {
@@ -249,13 +250,13 @@ func TestHeldWatchesAreBounded(t *testing.T) {
 		a.ok("POST" + q + "/receive")
 		request := jobwire.Watch{Queue: jobwire.Queue{Name: "q"}, HoldMillis: 1000}
 		var first jobwire.Changes
-		require.NoError(t, a.broker.Client().Ask(t.Context(), protocol.OpJobWatch, "t", &request, &first))
+		require.NoError(t, raw.Of(a.broker.Client()).Ask(t.Context(), protocol.OpJobWatch, "t", &request, &first))
 		request.Cursor = first.Cursor
 		refused, answered := a.stat("requests_refused"), make(chan error, 3000)
 		for _, n := range []int{1025, 1024, 3} {
 			cl := a.broker.Client()
 			for range n {
-				go func() { answered <- cl.Ask(t.Context(), protocol.OpJobWatch, "t", &request, nil) }()
+				go func() { answered <- raw.Of(cl).Ask(t.Context(), protocol.OpJobWatch, "t", &request, nil) }()
 			}
 			synctest.Wait()
 		}

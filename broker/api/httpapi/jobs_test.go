@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -126,7 +127,7 @@ func TestDeadLettersAreListedForAReader(t *testing.T) {
 		}
 		viewer.do("GET /v1/topics/t.dlq/queues/dead-letters/messages").problem(403, "DENIED", "read")
 		s.as("app", password).do("GET /v1/topics/t/dead-letters").problem(403, "DENIED", "read")
-		require.ErrorIs(t, s.admin.Ask(t.Context(), protocol.OpDeadLetterList, "t", &protocol.Peek{Name: "q"}, nil), protocol.BadRequest)
+		require.ErrorIs(t, raw.Of(s.admin).Ask(t.Context(), protocol.OpDeadLetterList, "t", &protocol.Peek{Name: "q"}, nil), protocol.BadRequest)
 	})
 }
 

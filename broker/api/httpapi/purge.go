@@ -1,6 +1,9 @@
 package httpapi
 
-import "github.com/millrace-mq/millrace/broker/api/manage"
+import (
+	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/client/raw"
+)
 
 type purgeResult struct {
 	Purged uint64 `json:"purged" doc:"The ready, leased and retrying messages that were settled."`
@@ -14,6 +17,6 @@ func purgeQueue(a admin, in *queuePath) (purgeResult, error) {
 	if err != nil {
 		return purgeResult{}, err
 	}
-	held, _ := manage.HeldByTransactions(a.ctx, a.Client, in.Topic, in.Queue) // an error would hide that the purge has happened
+	held, _ := manage.HeldByTransactions(a.ctx, raw.Of(a.Client), in.Topic, in.Queue) // an error would hide that the purge has happened
 	return purgeResult{n, held.Messages}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/api/httpapi"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -38,10 +39,10 @@ func (r reply) offsets() string {
 func (a *api) killLinks() {
 	c := a.broker.Client()
 	var conns adminwire.ConnsReply
-	require.NoError(a.t, c.Ask(context.Background(), protocol.OpConns, "", &adminwire.ConnsList{}, &conns))
+	require.NoError(a.t, raw.Of(c).Ask(context.Background(), protocol.OpConns, "", &adminwire.ConnsList{}, &conns))
 	killed := 0
 	for _, conn := range conns.Items {
-		if strings.HasPrefix(conn.Client, "http-api") && c.Ask(context.Background(), protocol.OpKill, "", &adminwire.Kill{ID: conn.ID}, nil) == nil {
+		if strings.HasPrefix(conn.Client, "http-api") && raw.Of(c).Ask(context.Background(), protocol.OpKill, "", &adminwire.Kill{ID: conn.ID}, nil) == nil {
 			killed++
 		}
 	}

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/jsonschema"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -174,7 +175,7 @@ func checkSchema(a admin, in *checkSchemaInput) (schemaCheck, error) {
 	if err := a.share.Reserve(int(min(jsonschema.Memory(int(largest)), a.options.InflightBytes/4))); err != nil {
 		return schemaCheck{}, err
 	}
-	check, err := a.CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))
+	check, err := raw.Of(a.Client).CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))
 	out := schemaCheck{Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailure{}, schemaWarnings: warnings}
 	for _, f := range check.Failures {
 		one := schemaFailure{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}

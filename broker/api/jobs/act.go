@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -95,7 +96,7 @@ func outcomeOf(it jobwire.Item) Outcome {
 // of m.Offsets.
 func ask(ctx context.Context, cl *client.Client, op protocol.Opcode, topic string, m *jobwire.Selection) ([]jobwire.Item, error) {
 	var report jobwire.Report
-	err := cl.Ask(ctx, op, topic, m, &report)
+	err := raw.Of(cl).Ask(ctx, op, topic, m, &report)
 	if err == nil && len(report.Items) != len(m.Offsets) {
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("%s: %d results for %d messages", op, len(report.Items), len(m.Offsets))}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -63,7 +64,7 @@ func ByDue(ctx context.Context, cl *client.Client, topic string, partitions []ui
 		var cursors []*dueCursor
 		add := func(c *dueCursor) error {
 			if len(c.page.Items) == 0 && c.page.More {
-				if err := cl.Ask(ctx, protocol.OpSchedulePeek, topic, &c.next, &c.page); err != nil {
+				if err := raw.Of(cl).Ask(ctx, protocol.OpSchedulePeek, topic, &c.next, &c.page); err != nil {
 					return err
 				}
 			}
@@ -115,7 +116,7 @@ func ReadDelayed(ctx context.Context, cl *client.Client, topic string, partition
 	// The frame can be larger than a response, so it is read in parts.
 	for from := uint32(0); page.More && from < protocol.MaxDataFrame; from += jobwire.DelayedPart {
 		request := jobwire.DelayedRead{Partition: partition, Index: ticket, From: from}
-		if err := cl.Ask(ctx, protocol.OpScheduleRead, topic, &request, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpScheduleRead, topic, &request, &page); err != nil {
 			return d, nil, err
 		}
 		for _, d = range page.Items {

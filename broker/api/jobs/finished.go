@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -247,7 +248,7 @@ func (s *FinishedSearch) lookUp(ctx context.Context, offsets []uint64) (statuses
 		request.Jobs = append(request.Jobs, jobwire.Selector{Offset: offset})
 	}
 	var reply jobwire.Findings
-	if err := s.Client.Ask(ctx, protocol.OpJobLookup, s.Topic, &request, &reply); err != nil {
+	if err := raw.Of(s.Client).Ask(ctx, protocol.OpJobLookup, s.Topic, &request, &reply); err != nil {
 		return nil, err
 	}
 	for _, found := range slices.Backward(reply.Jobs) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -218,7 +219,7 @@ type pager struct {
 // DEAD_LETTER_LIST, the pager uses PEEK from then on.
 func (p *pager) read(ctx context.Context, from uint64, limit uint32) (page protocol.PeekReply, err error) {
 	ask := protocol.Peek{Partition: p.partition, Name: client.DeadLetterSubscription, State: protocol.StateAny, From: from, Limit: limit}
-	err = p.cl.Ask(ctx, p.op, p.topic, &ask, &page)
+	err = raw.Of(p.cl).Ask(ctx, p.op, p.topic, &ask, &page)
 	if p.op != protocol.OpPeek && errors.Is(err, protocol.Denied) {
 		p.op = protocol.OpPeek // for a user who may read the queue but not describe it
 		return p.read(ctx, from, limit)

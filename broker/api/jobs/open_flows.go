@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -34,7 +35,7 @@ func OpenFlows(ctx context.Context, cl *client.Client, view *manage.Availability
 	for some := range slices.Chunk(partitions, flowReaders) {
 		pages, errs := make([]flow.Page, len(some)), make([]error, len(some))
 		concurrent.Range(len(some), len(some), func(i int) {
-			errs[i] = cl.Ask(ctx, protocol.OpJobFlows, topic, &flow.List{Partition: some[i], Queue: queue, After: after, Limit: uint32(limit)}, &pages[i])
+			errs[i] = raw.Of(cl).Ask(ctx, protocol.OpJobFlows, topic, &flow.List{Partition: some[i], Queue: queue, After: after, Limit: uint32(limit)}, &pages[i])
 		})
 		if err := cmp.Or(errs...); err != nil {
 			return nil, false, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -76,7 +77,7 @@ func Statuses(ctx context.Context, cl *client.Client, topic string, job client.J
 		return nil
 	}
 	var queues protocol.SubscriptionListReply
-	if cl.Ask(ctx, available.ListOpcode(topic), topic, &protocol.SubscriptionList{}, &queues) != nil {
+	if raw.Of(cl).Ask(ctx, available.ListOpcode(topic), topic, &protocol.SubscriptionList{}, &queues) != nil {
 		return nil
 	}
 	for i := range queues.Items {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -39,7 +40,7 @@ func AvailabilityOf(ctx context.Context, cl *client.Client, topic string) (*Avai
 	}
 	for ask, more := (protocol.TopicList{}), true; more; {
 		var page activity.Outages
-		if err := cl.Ask(ctx, protocol.OpUnavailable, topic, &ask, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpUnavailable, topic, &ask, &page); err != nil {
 			return v, err
 		}
 		previous := ask.After
@@ -87,7 +88,7 @@ func (v *Availability) outage(topic string) activity.Outage {
 func NodeAvailability(ctx context.Context, cl *client.Client) (*Availability, error) {
 	const noTopic = "/" // not a valid name
 	var page activity.Outages
-	err := cl.Ask(ctx, protocol.OpUnavailable, noTopic, &protocol.TopicList{}, &page)
+	err := raw.Of(cl).Ask(ctx, protocol.OpUnavailable, noTopic, &protocol.TopicList{}, &page)
 	return &Availability{Stale: page.Stale}, err
 }
 

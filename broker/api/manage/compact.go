@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -85,7 +86,7 @@ func explain(ctx context.Context, cl *client.Client, topic string, items []proto
 			return
 		}
 		inquiry := settingrules.CompactionInquiry{Partition: items[i].Partition, Sealed: sealed}
-		errs[i] = cl.Ask(ctx, protocol.OpCompactionExplain, topic, &inquiry, &answers[i])
+		errs[i] = raw.Of(cl).Ask(ctx, protocol.OpCompactionExplain, topic, &inquiry, &answers[i])
 	})
 	found := map[uint32]settingrules.CompactionExplanation{}
 	for i, it := range items {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -89,7 +90,7 @@ func DeleteGroup(ctx context.Context, cl *client.Client, name string) (partition
 			return partitions, err
 		}
 		// The attempt has found the confirmed offsets, and may have deleted some of them.
-		if ctx, err = binding.Observe(ctx, cl, protocol.OpGroupDelete, name, ""); err != nil {
+		if ctx, err = binding.Observe(ctx, raw.Of(cl), protocol.OpGroupDelete, name, ""); err != nil {
 			return partitions, rpc.UnknownOutcome(err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
@@ -18,7 +19,7 @@ func CheckMovingKeys(ctx context.Context, cl *client.Client, topic string, chang
 	if !setsPartitions && !setsHash {
 		return nil
 	}
-	err := cl.Ask(ctx, protocol.OpPreflight, topic, rpc.PreflightOf(protocol.OpTopicAlter, 0, &changes), new(rpc.PreflightReply))
+	err := raw.Of(cl).Ask(ctx, protocol.OpPreflight, topic, rpc.PreflightOf(protocol.OpTopicAlter, 0, &changes), new(rpc.PreflightReply))
 	if errors.Is(err, protocol.BadRequest) {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,7 +27,7 @@ func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, 
 		return change, nil
 	}
 	var reply settingrules.LabelReply
-	if err := cl.Ask(ctx, protocol.OpSubscriptionLabels, topic, &protocol.SubscriptionName{Name: queue.Name}, &reply); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionLabels, topic, &protocol.SubscriptionName{Name: queue.Name}, &reply); err != nil {
 		return change, err
 	}
 	if !settingrules.Retains(reply.Labels[settingrules.ShareGroup], declared) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -66,7 +67,7 @@ func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protoco
 		}
 		var answer settingrules.Removal
 		request := settingrules.RemovalQuery{Partition: uint32(i), Settings: changes}
-		if cl.Ask(ctx, protocol.OpRemovalPreview, info.Name, &request, &answer) == nil {
+		if raw.Of(cl).Ask(ctx, protocol.OpRemovalPreview, info.Name, &request, &answer) == nil {
 			answers[i] = &answer
 		}
 	})

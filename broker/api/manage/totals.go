@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,7 +28,7 @@ func (v *Availability) Subscriptions(ctx context.Context, cl *client.Client, top
 	return func(yield func(protocol.SubscriptionInfo, error) bool) {
 		for ask, more := (protocol.SubscriptionList{}), true; more; {
 			var page protocol.SubscriptionListReply
-			if err := cl.Ask(ctx, protocol.OpSubscriptionListPartial, topic, &ask, &page); err != nil {
+			if err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionListPartial, topic, &ask, &page); err != nil {
 				yield(protocol.SubscriptionInfo{}, err)
 				return
 			}
@@ -51,7 +52,7 @@ func (v *Availability) DescribeSubscription(ctx context.Context, cl *client.Clie
 	}
 	var partitions []protocol.SubscriptionPartition
 	for ask, more := (protocol.SubscriptionName{Name: name}), true; more; {
-		if err := cl.Ask(ctx, protocol.OpSubscriptionShowPartial, topic, &ask, &info); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionShowPartial, topic, &ask, &info); err != nil {
 			return info, err
 		}
 		previous := ask.Partition
@@ -74,7 +75,7 @@ func (v *Availability) ScheduleStats(ctx context.Context, cl *client.Client, top
 	partitions, err := v.Available(ctx, cl, topic, nil)
 	for _, n := range partitions {
 		var page protocol.ScheduleListReply
-		if err := cl.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: n, Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: n, Flags: protocol.ScheduleCountsOnly}, &page); err != nil {
 			return s, err
 		}
 		s.Waiting, s.Bytes = s.Waiting+page.Waiting, s.Bytes+page.Bytes

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -71,12 +72,12 @@ func ListTransactions(ctx context.Context, cl *client.Client, view *Availability
 		return nil, err
 	}
 	list := make([]TransactionPartition, len(numbers))
-	doubts := sync.OnceValues(func() ([]activity.Doubt, error) { return TransactionDoubts(ctx, cl) })
+	doubts := sync.OnceValues(func() ([]activity.Doubt, error) { return TransactionDoubts(ctx, raw.Of(cl)) })
 	concurrent.Range(len(list), partitionsAskedAtOnce, func(i int) {
 		p := &list[i]
 		p.Number = numbers[i]
 		var states []txn.ProducerState
-		states, p.Err = txn.OpenIn(ctx, cl, txn.Partition{Topic: topic, Number: p.Number})
+		states, p.Err = txn.OpenIn(ctx, raw.Of(cl), txn.Partition{Topic: topic, Number: p.Number})
 		for _, s := range states {
 			known, err := doubts()
 			p.Err = cmp.Or(p.Err, err)

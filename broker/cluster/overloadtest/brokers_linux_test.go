@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
@@ -83,7 +84,7 @@ func (nodes brokers) awaitInSync(b *testing.B) {
 	c := nodes.client(b, 0)
 	behind := func(r adminwire.Replica) bool { return !r.State.Current() }
 	system.Await(b, "the replicas", func() bool {
-		s, err := adminwire.AskStatus(b.Context(), c, "")
+		s, err := adminwire.AskStatus(b.Context(), raw.Of(c), "")
 		if err != nil || len(s.Metadata.Replicas) != len(nodes) || slices.ContainsFunc(s.Metadata.Replicas, behind) {
 			return false
 		}
@@ -96,7 +97,7 @@ func (nodes brokers) coordinator(b *testing.B) int {
 	if len(nodes) == 1 {
 		return 0
 	}
-	s, err := adminwire.AskStatus(b.Context(), nodes.client(b, 0), "")
+	s, err := adminwire.AskStatus(b.Context(), raw.Of(nodes.client(b, 0)), "")
 	require.NoError(b, err)
 	i := slices.IndexFunc(nodes, func(n *system.Server) bool { return n.Client == s.Metadata.Leader })
 	require.GreaterOrEqual(b, i, 0, "the metadata has no leader")

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -86,7 +87,7 @@ func publishTenants(t *testing.T, c *client.Client) {
 
 // leaderOfJobs returns the client address of the topic's leader, or "" if none is known.
 func leaderOfJobs(t *testing.T, c *client.Client) string {
-	status, err := adminwire.AskStatus(t.Context(), c, "jobs")
+	status, err := adminwire.AskStatus(t.Context(), raw.Of(c), "jobs")
 	if err != nil || len(status.Partitions) == 0 {
 		return ""
 	}
@@ -95,7 +96,7 @@ func leaderOfJobs(t *testing.T, c *client.Client) string {
 
 func readsKeys(t *testing.T, c *client.Client) bool {
 	var q activity.Queue
-	require.NoError(t, c.Ask(t.Context(), protocol.OpSubscriptionActivity, "jobs", &protocol.SubscriptionName{Name: "q"}, &q))
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpSubscriptionActivity, "jobs", &protocol.SubscriptionName{Name: "q"}, &q))
 	return strings.Contains(q.Diagnosis, "has read the keys")
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
@@ -156,7 +157,7 @@ func BenchmarkScaleFairFailover(b *testing.B) {
 		workUntil(b, q, 8, func(d *client.Delivery) bool { return d.Offset >= 4*tenants })
 		nodes.awaitInSync(b)
 
-		status, err := adminwire.AskStatus(b.Context(), c, "jobs")
+		status, err := adminwire.AskStatus(b.Context(), raw.Of(c), "jobs")
 		require.NoError(b, err)
 		leader := slices.IndexFunc(nodes, func(n *system.Server) bool { return n.Client == status.Partitions[0].Leader })
 		require.GreaterOrEqual(b, leader, 0)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/prooftest/check"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -190,7 +191,7 @@ func (c *cluster) topic(name string, partitions int, opts ...client.TopicOption)
 
 func (c *cluster) status(topic string) (s *adminwire.Status) {
 	await(c.t, "the status", func() (err error) {
-		s, err = adminwire.AskStatus(c.t.Context(), c.admin, topic)
+		s, err = adminwire.AskStatus(c.t.Context(), raw.Of(c.admin), topic)
 		return err
 	})
 	return s
@@ -217,7 +218,7 @@ func (c *cluster) leader(topic string, partition uint32) *node {
 }
 
 func (c *cluster) transfer(topic string, partition uint32, to *node) error {
-	return c.admin.Ask(c.t.Context(), protocol.OpClusterTransfer, topic, &adminwire.Transfer{Partition: partition, To: to.addr()}, nil)
+	return raw.Of(c.admin).Ask(c.t.Context(), protocol.OpClusterTransfer, topic, &adminwire.Transfer{Partition: partition, To: to.addr()}, nil)
 }
 
 // requireAlive fails the test if a broker has exited by itself.

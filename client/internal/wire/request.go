@@ -146,3 +146,29 @@ func (r *request) failure(err error) error {
 	}
 	return fmt.Errorf("client: %v: %w", r.op, err)
 }
+
+// Ask is Request without flags, for messages that encode and decode themselves. ask is nil for a request without
+// arguments, and answer is nil for an empty response.
+func (l *Link) Ask(
+	ctx context.Context, op protocol.Opcode, key string,
+	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
+) error {
+	var payload []byte
+	if ask != nil {
+		payload = ask.AppendTo(nil)
+	}
+	reply, err := l.Request(ctx, op, 0, key, payload)
+	if err != nil || answer == nil {
+		return err
+	}
+	return answer.Decode(reply)
+}
+
+// Broker returns the last HELLO response. It fails only if no connection can be made.
+func (l *Link) Broker(ctx context.Context) (protocol.HelloReply, error) {
+	cn, err := l.Conn(ctx)
+	if err != nil {
+		return protocol.HelloReply{}, err
+	}
+	return cn.Hello, nil
+}

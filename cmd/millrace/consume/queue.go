@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -225,7 +226,7 @@ func (w *worker) describeExamined(ctx context.Context) (protocol.SubscriptionInf
 			return info, err
 		}
 		var queueActivity activity.Queue
-		if err := w.client.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: group}, &queueActivity); err != nil {
+		if err := raw.Of(w.client).Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: group}, &queueActivity); err != nil {
 			return info, err
 		}
 		// Describe the queue again, so that the counts include what the filter has examined between the two requests.

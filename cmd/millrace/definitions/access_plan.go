@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -124,7 +125,7 @@ func (p *plan) userStep(d *subject) (step, phase) {
 			return next, err
 		},
 		run: func(ctx context.Context) error {
-			return p.client.Ask(ctx, protocol.OpUserPut, d.who.Name, &put, new(access.UserInfo))
+			return raw.Of(p.client).Ask(ctx, protocol.OpUserPut, d.who.Name, &put, new(access.UserInfo))
 		}}, when
 }
 
@@ -190,7 +191,7 @@ func (p *plan) ruleStep(edits []ruleEdit, rules []access.Rule) step {
 			next, err := access.ApplyEdits(t.Rules(), m.Action, rules)
 			return t.WithRules(next), err
 		},
-		run: func(ctx context.Context) error { return p.client.Ask(ctx, protocol.OpRuleChange, "", m, nil) }}
+		run: func(ctx context.Context) error { return raw.Of(p.client).Ask(ctx, protocol.OpRuleChange, "", m, nil) }}
 	for _, e := range edits {
 		s.changes = append(s.changes, e.row)
 		if access.IsRevocation(&e.rule) { // only the broker knows whether it hits the caller's certificate

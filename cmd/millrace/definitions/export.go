@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -117,7 +118,7 @@ func (x *exporter) writeTopic(ctx context.Context, name string) error {
 		return err
 	}
 	var reply settingrules.TopicLabelReply
-	if err := x.client.Ask(ctx, protocol.OpTopicLabels, name, nil, &reply); err != nil && !errors.Is(err, protocol.Unsupported) {
+	if err := raw.Of(x.client).Ask(ctx, protocol.OpTopicLabels, name, nil, &reply); err != nil && !errors.Is(err, protocol.Unsupported) {
 		return err
 	}
 	cleanup, _ := info.Settings.Get(protocol.SettingCleanup)

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -265,7 +266,7 @@ func (p *plan) noteQueue(q *queue, have *protocol.SubscriptionInfo) {
 
 // alterQueue changes the queue that the plan has seen.
 func (p *plan) alterQueue(ctx context.Context, q *queue, state *topicState, seen *protocol.SubscriptionInfo) error {
-	ctx, err := binding.Observe(ctx, p.client, protocol.OpSubscriptionCreate, q.topic, q.spec.Name)
+	ctx, err := binding.Observe(ctx, raw.Of(p.client), protocol.OpSubscriptionCreate, q.topic, q.spec.Name)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -77,12 +78,12 @@ func (r *rehearsal) check(ctx context.Context, requests []request) error {
 
 func (r *rehearsal) ask(ctx context.Context, next request, m *rpc.Rehearsal) (reply rpc.PreflightReply, err error) {
 	if !r.onlyPreflight {
-		err = r.client.Ask(ctx, protocol.OpRehearse, next.key, m, &reply)
+		err = raw.Of(r.client).Ask(ctx, protocol.OpRehearse, next.key, m, &reply)
 		r.onlyPreflight = errors.Is(err, protocol.Unsupported)
 	}
 	if r.onlyPreflight {
 		next.Args = cmp.Or(next.preflightArgs, next.Args)
-		err = r.client.Ask(ctx, protocol.OpPreflight, next.key, &next.Preflight, &reply)
+		err = raw.Of(r.client).Ask(ctx, protocol.OpPreflight, next.key, &next.Preflight, &reply)
 	}
 	return reply, err
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -29,7 +30,7 @@ func TestASectionWithARevisionMatchesTheQueueOfAShareGroup(t *testing.T) {
 		s := standalone(t)
 		s.apply(cli.ExitOK, "[topic a]\n[queue a q]")
 		adoption := &settingrules.LabelChange{Name: "q", Set: settingrules.Labels{settingrules.ShareGroup: settingrules.ShareCreated}}
-		require.NoError(t, s.client.Ask(t.Context(), protocol.OpSubscriptionLabel, "a", adoption, nil))
+		require.NoError(t, raw.Of(s.client).Ask(t.Context(), protocol.OpSubscriptionLabel, "a", adoption, nil))
 		const declared = "[topic a]\n[queue a q]\nrevision = 2"
 		s.apply(cli.ExitOK, declared)
 		s.apply(cli.ExitOK, declared, "--check", "--strict")

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/jsonschema"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -148,7 +149,7 @@ func (p *plan) schemaGrowth(ctx context.Context, d *schema, latest uint32) (uint
 
 // noteViolations notes whether the topic's recent messages would fail a schema.
 func (p *plan) noteViolations(ctx context.Context, d *schema) {
-	check, err := p.client.CheckSchema(ctx, d.topic, []byte(d.document), recentMessages)
+	check, err := raw.Of(p.client).CheckSchema(ctx, d.topic, []byte(d.document), recentMessages)
 	switch {
 	case err != nil:
 		p.note(d.section, "recent messages were not checked: %v", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -100,7 +101,7 @@ func (p *plan) noteStartOfDeletion(t *topic, state *topicState) {
 func (p *plan) planNewTopic(ctx context.Context, t *topic, state *topicState) error {
 	if p.defaults == nil {
 		var reply settingrules.TopicLabelReply
-		err := p.client.Ask(ctx, protocol.OpTopicLabels, "", nil, &reply)
+		err := raw.Of(p.client).Ask(ctx, protocol.OpTopicLabels, "", nil, &reply)
 		// The built-in defaults stand in for a caller who may not see the broker's.
 		if err != nil && !errors.Is(err, protocol.Denied) {
 			return err
@@ -179,7 +180,7 @@ func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettin
 	return step{section: t.section, action: update, changes: changes,
 		needs: []request{describe(list)},
 		run: func(ctx context.Context) error {
-			ctx, err := binding.ObserveArgs(ctx, p.client, protocol.OpTopicAlter, t.name, list.AppendTo(nil))
+			ctx, err := binding.ObserveArgs(ctx, raw.Of(p.client), protocol.OpTopicAlter, t.name, list.AppendTo(nil))
 			if err != nil {
 				return err
 			}

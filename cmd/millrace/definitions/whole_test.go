@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -48,7 +49,7 @@ func TestAPlanFindsWhatTheBrokerWouldRefuse(t *testing.T) {
 		s.apply(cli.ExitOK, "[topic a]\n[queue a q]\nlatest = yes\nquiet = 1m")
 		s.apply(cli.ExitOK, "[schema a]\ndocument = {\"type\": \"object\"}", "--yes")
 		removal := &cronwire.Declaration{Spec: cronwire.Spec{Name: "gone"}, Revision: 7, Remove: true}
-		require.NoError(t, s.client.Ask(t.Context(), protocol.OpCronDeclare, "a", removal, nil))
+		require.NoError(t, raw.Of(s.client).Ask(t.Context(), protocol.OpCronDeclare, "a", removal, nil))
 		const schedule = "[schedule first s]\ncron = @daily\n"
 		for _, c := range [][2]string{
 			{"[topic a]\nttl = 10s", ":3: .*messages would expire first"},
@@ -151,7 +152,7 @@ func TestARehearsalShowsTotalsOnlyToThoseWhoMayDescribeTheCluster(t *testing.T) 
 				m.Request = *rpc.PreflightOf(op, 0, &protocol.SubscriptionSpec{Name: "q"})
 			}
 			refusalOf := func(s *site) *protocol.Error {
-				err := s.client.Ask(t.Context(), protocol.OpRehearse, "a", m, nil)
+				err := raw.Of(s.client).Ask(t.Context(), protocol.OpRehearse, "a", m, nil)
 				require.ErrorIs(t, err, protocol.Quota, op)
 				return protocol.AsError(err)
 			}

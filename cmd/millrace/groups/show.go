@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -137,7 +138,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		return partitionRows(c, facts.Partitions, over > 0)
 	}
 	explained := new(activity.GroupActivity)
-	if err := cl.Ask(ctx, protocol.OpGroupActivity, c.Args[0], nil, explained); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpGroupActivity, c.Args[0], nil, explained); err != nil {
 		return err
 	}
 	lag := cli.Plural(int(facts.Lag), "record")

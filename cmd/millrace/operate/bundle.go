@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -197,7 +198,7 @@ func (b *bundle) askBroker(ctx context.Context, cl *client.Client, about map[str
 		about["broker"], about["broker_version"], about["node_id"] = hello.Server, hello.ServerVersion, fmt.Sprintf("%016x", hello.NodeID)
 	}
 	var cfg adminwire.ConfigReply
-	err := cl.Ask(ctx, protocol.OpConfig, "", &adminwire.Config{}, &cfg)
+	err := raw.Of(cl).Ask(ctx, protocol.OpConfig, "", &adminwire.Config{}, &cfg)
 	onThisMachine := b.c.UsesAdminSocket() || config.Loopback(b.c.Addr)
 	var keys []map[string]string
 	for _, k := range cfg.Keys {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -52,7 +53,7 @@ type changeFacts struct {
 // If the configuration has problems, nothing changes and the command fails.
 func reload(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	var reply adminwire.ConfigReply
-	if err := cl.Ask(ctx, protocol.OpConfig, "", &adminwire.Config{Reload: true}, &reply); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpConfig, "", &adminwire.Config{Reload: true}, &reply); err != nil {
 		return err
 	}
 	facts := reloadFacts{Now: []changeFacts{}, Later: []changeFacts{}, Problems: append([]string{}, reply.Problems...)}
@@ -146,7 +147,7 @@ type levelFacts struct {
 // is temporary, when the configured one returns.
 func logLevel(ctx context.Context, c *cli.Call, cl *client.Client, m *adminwire.LogLevel) error {
 	var reply adminwire.LogLevelReply
-	if err := cl.Ask(ctx, protocol.OpLogLevel, "", m, &reply); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpLogLevel, "", m, &reply); err != nil {
 		return err
 	}
 	facts := levelFacts{reply.Level, reply.Before, reply.Configured, float64(reply.LeftMillis) / 1000}
@@ -200,7 +201,7 @@ func LogLines(ctx context.Context, cl *client.Client) (lines []string, err error
 	var ask adminwire.LogLines
 	for {
 		var page adminwire.LogLinesReply
-		if err := cl.Ask(ctx, protocol.OpLogLines, "", &ask, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpLogLines, "", &ask, &page); err != nil {
 			return nil, err
 		}
 		lines = append(lines, page.Lines...)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -85,7 +86,7 @@ func EachConn(ctx context.Context, cl *client.Client, f func(*adminwire.Conn) er
 	var ask adminwire.ConnsList
 	for {
 		var page adminwire.ConnsReply
-		if err := cl.Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
 			return err
 		}
 		for i := range page.Items {
@@ -137,7 +138,7 @@ func kill(ctx context.Context, c *cli.Call, cl *client.Client, ids []uint64) err
 		known := false
 		ask := adminwire.ConnsList{After: id - 1}
 		var page adminwire.ConnsReply
-		if err := cl.Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpConns, "", &ask, &page); err != nil {
 			return err
 		}
 		if len(page.Items) > 0 {
@@ -146,7 +147,7 @@ func kill(ctx context.Context, c *cli.Call, cl *client.Client, ids []uint64) err
 		if !known {
 			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("there is no connection %d", id))
 		}
-		if err := cl.Ask(ctx, protocol.OpKill, "", &adminwire.Kill{ID: id}, nil); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpKill, "", &adminwire.Kill{ID: id}, nil); err != nil {
 			return err
 		}
 		c.Notice("connection %d from %s was closed", id, page.Items[0].Peer)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -60,7 +61,7 @@ func drainStatus(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
 	var reply adminwire.DrainReply
-	if err := cl.Ask(ctx, protocol.OpDrain, "", &adminwire.Drain{}, &reply); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpDrain, "", &adminwire.Drain{}, &reply); err != nil {
 		return err
 	}
 	return c.Object(drainFactsOf(&reply), nil)
@@ -84,7 +85,7 @@ func drain(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	began := c.Now()
 	for {
 		var reply adminwire.DrainReply
-		err := cl.Ask(ctx, protocol.OpDrain, "", &ask, &reply)
+		err := raw.Of(cl).Ask(ctx, protocol.OpDrain, "", &ask, &reply)
 		if err != nil {
 			// After the first answer, a closed connection means that the broker has stopped. A request in flight sees
 			// that as an unknown outcome, before the disconnect hook has cancelled ctx.

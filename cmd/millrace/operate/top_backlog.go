@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -100,7 +101,7 @@ func queuesByBacklog(ctx context.Context, cl *client.Client) (list []TopQueue, c
 				return nil, false, nil, err
 			}
 			if held == nil {
-				found, _ := manage.HeldByTransactions(ctx, cl, topic, s.Spec.Name) // the other counts are worth showing without it
+				found, _ := manage.HeldByTransactions(ctx, raw.Of(cl), topic, s.Spec.Name) // the other counts are worth showing without it
 				held = &found
 			}
 			n := s.Counts

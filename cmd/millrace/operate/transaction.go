@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -100,7 +101,7 @@ func listIDs(ctx context.Context, c *cli.Call, cl *client.Client, openOnly bool)
 			list = append(list, factsOf(&info, c.Now()))
 		}
 	}
-	doubts, err := manage.TransactionDoubts(ctx, cl)
+	doubts, err := manage.TransactionDoubts(ctx, raw.Of(cl))
 	if err != nil {
 		return err
 	}

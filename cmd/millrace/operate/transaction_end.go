@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -84,7 +85,7 @@ func (e *ending) abortWhole(ctx context.Context, c *cli.Call, cl *client.Client,
 	if err := txn.ValidID(id); err != nil {
 		return err
 	}
-	if err := cl.Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{}, &d); err != nil {
+	if err := raw.Of(cl).Ask(ctx, protocol.OpTxnDescribe, id, &txn.Describe{}, &d); err != nil {
 		return err
 	}
 	if d.Status.State != txn.Open {
@@ -99,7 +100,7 @@ func (e *ending) abortWhole(ctx context.Context, c *cli.Call, cl *client.Client,
 // producer.
 func (e *ending) endInPartition(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	p := txn.Partition{Topic: e.topic, Number: e.partition.Number}
-	list, err := txn.OpenIn(ctx, cl, p)
+	list, err := txn.OpenIn(ctx, raw.Of(cl), p)
 	if err != nil {
 		return err
 	}
@@ -144,7 +145,7 @@ func (e *ending) force(ctx context.Context, c *cli.Call, cl *client.Client, id s
 	}
 	agreed, err := e.consent.Ask(c, action, fmt.Sprintf("This will %s %s, which cannot be undone.", action, what))
 	if err == nil && agreed {
-		err = cl.Ask(ctx, protocol.OpTxnForce, id, m, nil)
+		err = raw.Of(cl).Ask(ctx, protocol.OpTxnForce, id, m, nil)
 	}
 	if err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
@@ -74,7 +75,7 @@ func (s site) values() (list []string) {
 
 func notices(t *testing.T, cl *client.Client) string {
 	var reply adminwire.HealthReply
-	require.NoError(t, cl.Ask(t.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
+	require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
 	return strings.Join(health.TakeWarnings(&reply), "\n")
 }
 

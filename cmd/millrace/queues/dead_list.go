@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
@@ -39,7 +40,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	}
 	out := c.Rows(columns...)
 	now, left := c.Now(), most
-	flows, cancelled := jobtrack.NewCancellationChecker(cl, time.Now), 0
+	flows, cancelled := jobtrack.NewCancellationChecker(raw.Of(cl), time.Now), 0
 	err = s.Each(ctx, func(d *jobs.Letter) error {
 		if left == 0 && most > 0 {
 			c.Notice("there are more; -n 0 lists all")

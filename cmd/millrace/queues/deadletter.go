@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
@@ -38,7 +39,7 @@ func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.
 		filter.Addresses = map[protocol.Address]bool{f.Address: true}
 	}
 	if f.Cancelled {
-		flows := jobtrack.NewCancellationChecker(cl, time.Now)
+		flows := jobtrack.NewCancellationChecker(raw.Of(cl), time.Now)
 		filter.Also = func(d *jobs.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
 	}
 	s, err := jobs.SelectLetters(ctx, cl, view, topic, filter)

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -61,7 +62,7 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 // noteHeld tells the user if the queue has messages that peek could not list, because they wait behind an open
 // transaction. The list is valid without the note, so an error only omits it.
 func noteHeld(ctx context.Context, c *cli.Call, cl *client.Client, queue string) {
-	held, err := manage.HeldByTransactions(ctx, cl, c.Args[0], queue)
+	held, err := manage.HeldByTransactions(ctx, raw.Of(cl), c.Args[0], queue)
 	if err == nil && held.Messages > 0 {
 		c.Notice("Not shown: %s.", held)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -333,7 +334,7 @@ func (q *queueContent) unsettled() uint64 {
 // open transactions, and those that its filter has not examined. Both can become ready at any time, so they are
 // requested before the final counts, which makes sure that none is missed.
 func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queueContent, error) {
-	held, heldErr := manage.HeldByTransactions(ctx, cl, topic, name)
+	held, heldErr := manage.HeldByTransactions(ctx, raw.Of(cl), topic, name)
 	info, err := cl.DescribeSubscription(ctx, topic, name)
 	if err = cmp.Or(err, heldErr); err != nil || info.Spec.Match == "" {
 		return queueContent{info, held, 0}, err

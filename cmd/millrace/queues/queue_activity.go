@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
@@ -20,7 +21,7 @@ import (
 // askActivity asks the broker for a queue's diagnosis, rates and workers.
 func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*activity.Queue, error) {
 	q := new(activity.Queue)
-	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: name}, q)
+	err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: name}, q)
 	return q, err
 }
 

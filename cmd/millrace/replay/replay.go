@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -226,7 +227,8 @@ func (r *replay) fetchSchema(ctx context.Context) (err error) {
 	if r.o.skipInvalid && !r.o.dry {
 		return nil
 	}
-	if r.schema, err = schemawire.FetchEnforced(ctx, r.cl, r.o.into); r.o.dry && errors.Is(err, protocol.Denied) {
+	if r.schema, err = schemawire.FetchEnforced(ctx, raw.Of(r.cl), r.o.into); r.o.dry && errors.Is(err,
+		protocol.Denied) {
 		r.c.Notice("messages are not validated: %s", cli.Printable(cli.ErrorText(err)))
 		return nil
 	}
@@ -439,7 +441,7 @@ func (r *replay) frames(ctx context.Context, s *offsetRange) iter.Seq2[protocol.
 	if r.o.deleted {
 		read = append(read, client.IncludeDeleted())
 	}
-	return r.cl.Frames(ctx, r.o.topic, read...)
+	return raw.Of(r.cl).Frames(ctx, r.o.topic, read...)
 }
 
 // dateRanges records the append time of the first readable message in each source range. A copy in the

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -144,7 +145,7 @@ func lives(t *testing.T, cl *client.Client) {
 	was, is := map[string]uint64{}, map[string]uint64{}
 	by := map[string]map[uint64]bool{"t": {}, "u": {}} // numbers of producers
 	for topic, to := range map[string]map[string]uint64{"t": was, "u": is} {
-		for f, err := range cl.Frames(t.Context(), topic, client.OfPartition(2), client.Until(protocol.End)) {
+		for f, err := range raw.Of(cl).Frames(t.Context(), topic, client.OfPartition(2), client.Until(protocol.End)) {
 			require.NoError(t, err)
 			p := f.Prelude()
 			require.Zero(t, p.Flags&protocol.FlagTicket)

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 )
@@ -26,5 +27,5 @@ func BindToPrompt(ctx context.Context, cl *client.Client, dry bool, op protocol.
 	if err := protocol.ValidGroup(name); name != "" && err != nil {
 		return ctx, err
 	}
-	return binding.Observe(ctx, cl, op, key, name)
+	return binding.Observe(ctx, raw.Of(cl), op, key, name)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -18,7 +19,7 @@ import (
 func Problems(ctx context.Context, cl *client.Client, stats map[string]uint64) ([]string, error) {
 	var reply adminwire.HealthReply
 	if stats["problems"] > 0 {
-		if err := cl.Ask(ctx, protocol.OpHealth, "", &adminwire.Health{}, &reply); err != nil {
+		if err := raw.Of(cl).Ask(ctx, protocol.OpHealth, "", &adminwire.Health{}, &reply); err != nil {
 			return nil, err
 		}
 	}
@@ -43,7 +44,7 @@ func AskTopics(ctx context.Context, cl *client.Client, topic string) (Topics, er
 	t := Topics{States: map[string]string{}}
 	for ask := (adminwire.Health{Topic: topic}); ; {
 		var page adminwire.HealthReply
-		err := cl.Ask(ctx, protocol.OpHealth, "", &ask, &page)
+		err := raw.Of(cl).Ask(ctx, protocol.OpHealth, "", &ask, &page)
 		if err != nil {
 			return t, err
 		}

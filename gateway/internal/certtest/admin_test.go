@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -44,7 +45,7 @@ func TestAnAdminCannotGiveItsOwnCertificateToAnotherUser(t *testing.T) {
 					require.ErrorContains(t, err, `would log in as user "laptop" instead of "root"`)
 				}
 				rehearse := func(key string, request *rpc.Preflight) error {
-					return root.Ask(ctx, protocol.OpRehearse, key, &rpc.Rehearsal{Request: *request}, nil)
+					return raw.Of(root).Ask(ctx, protocol.OpRehearse, key, &rpc.Rehearsal{Request: *request}, nil)
 				}
 				creation := rpc.PreflightOf(protocol.OpUserPut, 0, &access.UserPut{What: access.UserNew})
 				require.ErrorContains(t, rehearse("laptop", creation), "would log in as user")

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -195,7 +196,8 @@ func TestACLsGiveANativeClientOnlyTheirPartOfARight(t *testing.T) {
 		e, ctx := startGuarded(t, false), t.Context()
 		root, ann := e.asRoot(), e.cluster.Client(client.User("ann", annsPassword))
 		alter := func(id protocol.SettingID, value uint64) error {
-			return ann.Ask(ctx, protocol.OpTopicAlter, "orders", &protocol.TopicSettings{{ID: id, Value: value}}, nil)
+			return raw.Of(ann).Ask(ctx, protocol.OpTopicAlter, "orders",
+				&protocol.TopicSettings{{ID: id, Value: value}}, nil)
 		}
 		for range 2 {
 			require.NoError(t, e.createACL(root, annMay(kmsg.ACLOperationAlter, kmsg.ACLResourceTypeTopic, "orders")))
@@ -215,7 +217,7 @@ func TestACLsGiveANativeClientOnlyTheirPartOfARight(t *testing.T) {
 			Rights: access.RightsOf(protocol.RightCreate, protocol.RightAlter, protocol.RightDescribe)}))
 		all, asAnn := annMay(kmsg.ACLOperationAll, kmsg.ACLResourceTypeCluster, clusterResource), e.franz(withSCRAM("ann", annsPassword))
 		require.ErrorIs(t, e.createACL(asAnn, all), kerr.ClusterAuthorizationFailed)
-		require.ErrorIs(t, ann.Ask(ctx, protocol.OpACLList, "", &access.RuleList{}, nil), protocol.Denied)
+		require.ErrorIs(t, raw.Of(ann).Ask(ctx, protocol.OpACLList, "", &access.RuleList{}, nil), protocol.Denied)
 		require.NoError(t, e.createACL(root, all))
 		require.NoError(t, e.createACL(asAnn, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeGroup, "g")))
 		_, err := ann.PutUser(ctx, "ann", access.UserChange{Roles: new(access.RoleAdmin)})

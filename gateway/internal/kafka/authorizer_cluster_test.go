@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -106,7 +107,8 @@ func TestTheACLReadCreatesOnlyAShareGroupsQueue(t *testing.T) {
 		ann := g.nativeAnn()
 		create := func(topic, name, deadLetters string, settings ...protocol.Setting) error {
 			spec := &protocol.SubscriptionSpec{Name: name, From: protocol.Start, DeadLetter: deadLetters, Settings: settings}
-			return ann.Ask(t.Context(), protocol.OpSubscriptionCreate, topic, spec, &protocol.SubscriptionInfo{})
+			return raw.Of(ann).Ask(t.Context(), protocol.OpSubscriptionCreate, topic, spec,
+				&protocol.SubscriptionInfo{})
 		}
 		const none = protocol.NoDeadLetter
 		require.ErrorIs(t, create("orders", "native", none), protocol.Denied)
@@ -128,6 +130,6 @@ func TestTheACLDescribeConfigsShowsNoOffsets(t *testing.T) {
 		roots, err := kadm.NewClient(g.asRoot()).DescribeTopicConfigs(t.Context(), "secret")
 		require.NoError(t, err)
 		require.Equal(t, roots, ours)
-		require.ErrorIs(t, g.nativeAnn().Ask(t.Context(), protocol.OpTopicDescribe, "secret", nil, &protocol.TopicInfo{}), protocol.Denied)
+		require.ErrorIs(t, raw.Of(g.nativeAnn()).Ask(t.Context(), protocol.OpTopicDescribe, "secret", nil, &protocol.TopicInfo{}), protocol.Denied)
 	})
 }

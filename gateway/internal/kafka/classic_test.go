@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -95,13 +96,13 @@ func TestOwnAssignorRunsInAMemberAndSurvivesFailures(t *testing.T) {
 			transaction, err := (&txn.Request{Input: txn.Input{Name: g.name, Epoch: 1, From: 3, To: 4}}).Encode()
 			require.NoError(t, err)
 			for part := range txn.Parts(transaction) {
-				require.ErrorContains(t, g.native.Ask(t.Context(), protocol.OpTransact, "orders", part, nil), "custom assignor")
+				require.ErrorContains(t, raw.Of(g.native).Ask(t.Context(), protocol.OpTransact, "orders", part, nil), "custom assignor")
 			}
 			g.createTopic("unread", 1)
 			require.NoError(t, g.native.CommitGroup(t.Context(), g.name, "unread", map[uint32]uint64{0: 0}))
 			require.Equal(t, []string{"/127.0.0.1", "/127.0.0.1"}, g.hosts())
 			require.Equal(t, kerr.UnknownMemberID, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
-			require.ErrorContains(t, g.native.Ask(t.Context(), protocol.OpGroupJoin, g.name, &protocol.GroupJoin{Member: 1, Topics: []string{"orders"}}, &protocol.GroupPush{}), "custom assignor")
+			require.ErrorContains(t, raw.Of(g.native).Ask(t.Context(), protocol.OpGroupJoin, g.name, &protocol.GroupJoin{Member: 1, Topics: []string{"orders"}}, &protocol.GroupPush{}), "custom assignor")
 			a.Close()
 			b.Close()
 			require.NoError(t, seek())

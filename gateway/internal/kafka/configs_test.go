@@ -16,6 +16,7 @@ import (
 	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -65,8 +66,8 @@ func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
 
 			// A subscription's labels are stored beside those of the topic.
 			queue := &protocol.SubscriptionSpec{Kind: protocol.KindSubscriber, Name: "q", From: protocol.Start}
-			require.NoError(t, e.native.Ask(t.Context(), protocol.OpSubscriptionCreate, "orders", queue, new(protocol.SubscriptionInfo)))
-			require.NoError(t, e.native.Ask(t.Context(), protocol.OpSubscriptionLabel, "orders", &settingrules.LabelChange{Name: "q", Set: settingrules.Labels{"a": "b"}}, nil))
+			require.NoError(t, raw.Of(e.native).Ask(t.Context(), protocol.OpSubscriptionCreate, "orders", queue, new(protocol.SubscriptionInfo)))
+			require.NoError(t, raw.Of(e.native).Ask(t.Context(), protocol.OpSubscriptionLabel, "orders", &settingrules.LabelChange{Name: "q", Set: settingrules.Labels{"a": "b"}}, nil))
 			e.createTopic("orders", 2, client.TopicRetention(time.Hour))
 			require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Name: "max.compaction.lag.ms", Value: new("1")}), kerr.InvalidConfig)
 			require.NoError(t, e.alterOrders(kadm.AlterConfig{Name: "compression.type", Value: new("zstd")},
@@ -83,7 +84,7 @@ func TestConfigsAreReadBackAsTheyWereSet(t *testing.T) {
 			require.Equal(t, want, e.overrides())
 
 			grow := &settingrules.TopicDefinition{Settings: protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}}
-			require.ErrorContains(t, e.native.Ask(t.Context(), protocol.OpTopicRedefine, "orders", grow, nil), "cannot add partitions")
+			require.ErrorContains(t, raw.Of(e.native).Ask(t.Context(), protocol.OpTopicRedefine, "orders", grow, nil), "cannot add partitions")
 		})
 	}
 }

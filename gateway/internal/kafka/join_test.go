@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -74,7 +75,8 @@ func TestRemovingAMemberNeedsNoRightsOnItsTopics(t *testing.T) {
 		e.allowGroup("billing")
 		e.createTopic("secret", 1)
 		join := &protocol.GroupJoin{Member: 7, Instance: "one", Topics: []string{"secret"}}
-		require.NoError(t, e.native.Ask(t.Context(), protocol.OpGroupJoin, "billing", join, &protocol.GroupPush{}))
+		require.NoError(t, raw.Of(e.native).Ask(t.Context(), protocol.OpGroupJoin, "billing", join,
+			&protocol.GroupPush{}))
 		left, err := kadm.NewClient(e.franz(withPlain("ann", annsPassword))).LeaveGroup(t.Context(), kadm.LeaveGroup("billing").InstanceIDs("one"))
 		require.NoError(t, err)
 		info, err := e.native.DescribeGroup(t.Context(), "billing")

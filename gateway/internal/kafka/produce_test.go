@@ -26,6 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -182,7 +183,7 @@ func TestProduceStoresARepeatOnceAfterFailoversAndThroughAnyGateway(t *testing.T
 		repeatAll(e.socket(), 4)
 		e.gateways[0], e.gateways[1] = e.gateways[1], e.gateways[0]
 		repeatAll(e.socket(), 5)
-		for f, err := range e.native.Frames(t.Context(), "orders", client.Until(protocol.End)) {
+		for f, err := range raw.Of(e.native).Frames(t.Context(), "orders", client.Until(protocol.End)) {
 			require.NoError(t, err)
 			require.Less(t, len(f), frameSize+2000)
 		}

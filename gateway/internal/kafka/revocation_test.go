@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -66,7 +67,7 @@ func TestAUserCanMoveToAnotherMechanism(t *testing.T) {
 		e, ctx := startSecured(t), t.Context()
 		released := access.UserPut{What: access.UserNew} // a request that stores no keys for SHA-512
 		require.NoError(t, released.SetPassword(annsPassword, []byte("0123456789abcdef")))
-		require.NoError(t, e.native.Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
+		require.NoError(t, raw.Of(e.native).Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
 		require.NoError(t, e.setPassword(e.root, "ann", kadm.ScramSha512, annsPassword))
 		require.NoError(t, e.franz(withSCRAM("ann", annsPassword)).Ping(ctx))
 		require.NoError(t, e.deletePassword(e.root, "ann", kadm.ScramSha256))

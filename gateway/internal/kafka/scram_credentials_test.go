@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -39,7 +40,7 @@ func TestSHA512KeysEndWithTheirPassword(t *testing.T) {
 
 		var released access.UserPut // a request that stores no keys for SHA-512
 		require.NoError(t, released.SetPassword("the next one", []byte("0123456789abcdef")))
-		require.NoError(t, e.native.Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
+		require.NoError(t, raw.Of(e.native).Ask(ctx, protocol.OpUserPut, "ann", &released, nil))
 		require.EqualError(t, e.franz(withSHA512("ann", "the next one")).Ping(ctx), wrong.Error())
 		require.Contains(t, e.logged(), `why="the password has no keys for SCRAM-SHA-512`)
 		require.Error(t, ann.Ping(ctx))

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
@@ -251,7 +252,7 @@ func TestShareAdministrationNeedsRights(t *testing.T) {
 			encoded, err := json.Marshal(kafkawire.GroupCall{Verb: verb, Sharing: &q})
 			require.NoError(t, err)
 			part := &txn.Part{Total: uint32(len(encoded)), Data: encoded}
-			return g.cluster.Client(client.User("ann", annsPassword)).Ask(t.Context(), protocol.OpGroupCall, "jobs", part, &txn.Part{})
+			return raw.Of(g.cluster.Client(client.User("ann", annsPassword))).Ask(t.Context(), protocol.OpGroupCall, "jobs", part, &txn.Part{})
 		}
 		require.Equal(t, kerr.GroupAuthorizationFailed.Code, a.beat(0, "orders").ErrorCode)
 		require.Equal(t, kerr.GroupAuthorizationFailed.Code, a.describe().ErrorCode)
@@ -267,7 +268,7 @@ func TestShareAdministrationNeedsRights(t *testing.T) {
 		require.NoError(t, a.configure("share.delivery.count.limit=3"))
 		hidden, err := json.Marshal(kafkawire.GroupCall{Verb: kafkawire.ShareConfigure, Sharing: &kafkawire.ShareRequest{Set: settingrules.Labels{"a": "b"}}})
 		require.NoError(t, err)
-		require.NoError(t, g.native.Ask(t.Context(), protocol.OpGroupCall, "hidden", &txn.Part{Total: uint32(len(hidden)), Data: hidden}, &txn.Part{}))
+		require.NoError(t, raw.Of(g.native).Ask(t.Context(), protocol.OpGroupCall, "hidden", &txn.Part{Total: uint32(len(hidden)), Data: hidden}, &txn.Part{}))
 		underscores := access.Rule{Name: "ann", Match: access.MatchPrefix, Pattern: "_", Rights: access.RightsOf(protocol.RightDescribe)}
 		require.NoError(t, g.native.PutRule(t.Context(), underscores))
 		g.cluster.Settle()
@@ -275,7 +276,7 @@ func TestShareAdministrationNeedsRights(t *testing.T) {
 		require.ErrorIs(t, err, protocol.Denied)
 		require.Len(t, a.configured(), 1)
 		forged := &settingrules.LabelChange{Name: "jobs", Set: settingrules.Labels{"a": "b"}}
-		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpSubscriptionLabel, kafkawire.ConfigTopic, forged, nil), protocol.BadRequest)
+		require.ErrorIs(t, raw.Of(g.native).Ask(t.Context(), protocol.OpSubscriptionLabel, kafkawire.ConfigTopic, forged, nil), protocol.BadRequest)
 		g.allow("secret", protocol.RightRead)
 		a.visit("orders", "secret")
 		require.Len(t, a.offsets(), 3, "only those of orders")
@@ -364,7 +365,8 @@ func TestShareGroupKeepsItsIDFromConsumerGroups(t *testing.T) {
 		require.Equal(t, kerr.GroupIDNotFound.Code, a.ask(beat).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
 
 		native := &protocol.Commit{Group: "jobs", Items: []protocol.GroupStart{{}}}
-		require.NoError(t, a.native.Ask(t.Context(), protocol.OpCommit, "orders", native, &protocol.SettleReply{}))
+		require.NoError(t, raw.Of(a.native).Ask(t.Context(), protocol.OpCommit, "orders", native,
+			&protocol.SettleReply{}))
 		require.NoError(t, commit(), "a native client has created the consumer group")
 		require.Equal(t, kerr.MemberIDRequired.Code, a.ask(join).(*kmsg.JoinGroupResponse).ErrorCode)
 	})

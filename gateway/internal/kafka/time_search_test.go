@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -166,8 +167,8 @@ func TestPageOfTimesIsBoundedAndOmitsDeletedRecords(t *testing.T) {
 		}
 		e.deleteBefore(1)
 		var page kafkawire.RecordTimesPage
-		require.NoError(t, e.native.Ask(t.Context(), protocol.OpRecordTimes, "orders", &kafkawire.RecordTimesRequest{To: 12}, &page))
+		require.NoError(t, raw.Of(e.native).Ask(t.Context(), protocol.OpRecordTimes, "orders", &kafkawire.RecordTimesRequest{To: 12}, &page))
 		require.Equal(t, []uint64{1, 10}, []uint64{page.Items[0].Offset, page.Next})
-		require.ErrorIs(t, e.native.Ask(t.Context(), protocol.OpRecordTimes, "orders", &kafkawire.RecordTimesRequest{From: 12, To: 13}, &page), protocol.OffsetOutOfRange)
+		require.ErrorIs(t, raw.Of(e.native).Ask(t.Context(), protocol.OpRecordTimes, "orders", &kafkawire.RecordTimesRequest{From: 12, To: 13}, &page), protocol.OffsetOutOfRange)
 	})
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
@@ -102,11 +103,11 @@ func TestMoveTaskIsResumedOnlyAsItsKeyStartedIt(t *testing.T) {
 				must(e.CancelMessageMoveTask(t.Context(), &sdk.CancelMessageMoveTaskInput{TaskHandle: handle}))
 			case "FAILED":
 				var stored settingrules.LabelReply
-				require.NoError(t, s.admin.Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
+				require.NoError(t, raw.Of(s.admin).Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
 				for name, value := range stored.Labels {
 					stored.Labels[name] = strings.ReplaceAll(value, ":jobs", ":other")
 				}
-				require.NoError(t, s.admin.Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &settingrules.LabelChange{Name: "sqs", Set: stored.Labels}, nil))
+				require.NoError(t, raw.Of(s.admin).Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &settingrules.LabelChange{Name: "sqs", Set: stored.Labels}, nil))
 			}
 			s.as("worker", secret).taskAfter(0) // this user may not write
 			require.Equal(t, []string{want, left}, []string{*e.taskAfter(10 * time.Second).Status, e.counts(dead)})
@@ -163,11 +164,11 @@ func TestGatewayWithoutKeysDoesNotResumeTheMoveTaskOfAKey(t *testing.T) {
 		e, dead, _ := abandonedMove(t, b)
 		cl := b.Client()
 		var stored settingrules.LabelReply
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
 		for name, value := range stored.Labels {
 			stored.Labels[name] = strings.Replace(value, `"Runner"`, `"KeyID":"owner","Runner"`, 1)
 		}
-		require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &settingrules.LabelChange{Name: "sqs", Set: stored.Labels}, nil))
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &settingrules.LabelChange{Name: "sqs", Set: stored.Labels}, nil))
 		e.taskAfter(0)
 		require.Equal(t, "FAILED", *e.taskAfter(10 * time.Second).Status)
 		require.Equal(t, "2 0 0", e.counts(dead))

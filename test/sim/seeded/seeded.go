@@ -26,7 +26,7 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 
-	"github.com/millrace-mq/millrace/internal/distincttime"
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
 
@@ -51,7 +51,7 @@ func Run(t *testing.T, seed uint64, f func(t *testing.T)) {
 	if Active() {
 		cryptotest.SetGlobalRandom(t, seed)
 		memnet.ResetPorts()
-		distincttime.Reset()
+		concurrent.ResetDistinctTime()
 		threads := runtime.GOMAXPROCS(1)
 		defer runtime.GOMAXPROCS(threads)
 		end := any(t).(seeder).SeedRuntime(seed)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/sim/model"
@@ -157,7 +158,7 @@ func (o *Operators) Watch(look inspector) {
 		defer cancel()
 		p, since := OneOf(rng, o.pinned...), o.Now()
 		if !o.Standalone {
-			if status, err := adminwire.AskStatus(ctx, p.Client, ""); err != nil || status.Stale {
+			if status, err := adminwire.AskStatus(ctx, raw.Of(p.Client), ""); err != nil || status.Stale {
 				return
 			}
 		}
@@ -170,7 +171,7 @@ func (o *Operators) Members(ctx context.Context) (addrs []string, err error) {
 	if o.Standalone {
 		return o.Addrs, nil
 	}
-	status, err := adminwire.AskStatus(ctx, o.Admin.Client, "")
+	status, err := adminwire.AskStatus(ctx, raw.Of(o.Admin.Client), "")
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/invariants"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -141,4 +142,12 @@ func (p *Process) closeConnsLocked() {
 		_ = conn.Close() // the client may have closed it
 	}
 	p.conns = nil
+}
+
+// Ask is raw.Client.Ask.
+func (p *Process) Ask(
+	ctx context.Context, op protocol.Opcode, key string,
+	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
+) error {
+	return raw.Of(p.Client).Ask(ctx, op, key, ask, answer)
 }

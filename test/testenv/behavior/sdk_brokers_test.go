@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
@@ -80,7 +81,7 @@ func (p *processes) leaders(topic string) (leaders []*system.Server) {
 	}
 	lags := func(r adminwire.Replica) bool { return p.running(r.Client) != nil && !(r.Voter && r.State.Current()) }
 	system.Await(p.T, "the cluster to settle", func() bool {
-		status, err := adminwire.AskStatus(p.Context(), p.admin, topic)
+		status, err := adminwire.AskStatus(p.Context(), raw.Of(p.admin), topic)
 		if err != nil || len(status.Partitions) == 0 {
 			return false
 		}
@@ -102,7 +103,8 @@ func (p *processes) spread(int) {
 		for i, leader := range p.leaders(Topic) {
 			if to := p.servers[i%p.nodes]; leader != to {
 				transfer := &adminwire.Transfer{Partition: uint32(i), To: to.Client}
-				failed = cmp.Or(failed, p.admin.Ask(p.Context(), protocol.OpClusterTransfer, Topic, transfer, nil))
+				failed = cmp.Or(failed, raw.Of(p.admin).Ask(p.Context(), protocol.OpClusterTransfer, Topic,
+					transfer, nil))
 			}
 		}
 		return failed == nil

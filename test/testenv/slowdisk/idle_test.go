@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -57,7 +58,7 @@ func TestCoordinatorCommitOverIdlePartitions(t *testing.T) {
 			require.NoError(s.t, err)
 			var response txn.Part
 			s.requireAtMost(10, s.whenIdle(func() {
-				require.NoError(s.t, c.Ask(s.t.Context(), protocol.OpGroupCall, "g", &txn.Part{Total: uint32(len(request)), Data: request}, &response))
+				require.NoError(s.t, raw.Of(c).Ask(s.t.Context(), protocol.OpGroupCall, "g", &txn.Part{Total: uint32(len(request)), Data: request}, &response))
 			}))
 			var reply kafkawire.GroupReply
 			require.NoError(s.t, json.Unmarshal(response.Data, &reply))

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
@@ -82,7 +83,7 @@ func await(t *testing.T, what string, try func(context.Context) error) {
 // settle waits until all nodes are up and all replicas are in sync.
 func (c *cluster) settle() {
 	await(c.t, "all replicas to be in sync", func(ctx context.Context) error {
-		s, err := adminwire.AskStatus(ctx, c.admin, "")
+		s, err := adminwire.AskStatus(ctx, raw.Of(c.admin), "")
 		if err == nil && (len(s.Nodes) < len(c.nodes) || slices.ContainsFunc(s.Nodes, func(n adminwire.Node) bool { return !n.Up }) ||
 			len(s.Metadata.Replicas) < len(c.nodes) || s.WithoutLeader+s.UnderReplicated+s.Moving > 0) {
 			err = fmt.Errorf("%+v", s)
@@ -94,7 +95,7 @@ func (c *cluster) settle() {
 // leader returns the leader of the group that choose picks.
 func (c *cluster) leader(choose func(*adminwire.Status) adminwire.Partition) (leader *program) {
 	await(c.t, "a leader", func(ctx context.Context) error {
-		s, err := adminwire.AskStatus(ctx, c.admin, topic)
+		s, err := adminwire.AskStatus(ctx, raw.Of(c.admin), topic)
 		if err != nil {
 			return err
 		}

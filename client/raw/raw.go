@@ -1,0 +1,56 @@
+// Package raw has the calls of the Go client that only millrace's own programs need, such as the command line, the
+// HTTP API and the benchmarks. It is not for applications, and can change in any release.
+package raw
+
+import (
+	"context"
+	"iter"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/internal/reader"
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Client is a client with the methods of this package.
+type Client struct {
+	*client.Client
+}
+
+// Of adds the methods of this package to a client. It makes no connection.
+func Of(c *client.Client) Client { return Client{c} }
+
+// Ask sends a request that package client has no method for, such as those of package protocol/adminwire, and decodes
+// the response. ask is nil for a request without arguments, and answer is nil for an empty response. A request that is
+// unsafe to repeat is not retried.
+//
+// Errors: the broker's error; UnknownOutcome if the connection ended before the response.
+func (c Client) Ask(
+	ctx context.Context, op protocol.Opcode, key string,
+	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
+) error {
+	return wire.LinkOf(c.Client).Ask(ctx, op, key, ask, answer)
+}
+
+// Frames yields the whole frames of one partition (OfPartition; default 0) that hold records between From and Until.
+// The first frame may start before From and the last may end after Until. MaxRecords stops after the frame that reaches
+// it. Control records are omitted, and LZ4, DEFLATE and Kafka batches are yielded decompressed. A frame is valid until
+// the next iteration. Otherwise Frames behaves like Read.
+func (c Client) Frames(ctx context.Context, topic string, opts ...client.ReadOption) iter.Seq2[protocol.Frame, error] {
+	cfg, err := reader.NewConfig(topic, opts)
+	if err != nil {
+		return func(yield func(protocol.Frame, error) bool) { yield(nil, err) }
+	}
+	cfg.One = true
+	return reader.Frames(ctx, wire.PeerOf(c.Client), cfg)
+}
+
+// NoSettleBatching sends one pipelined SETTLE request per message instead of batching them. It is slower, and exists
+// for benchmarks that compare brokers message by message.
+func NoSettleBatching() client.QueueOption {
+	return func(c *queue.Config) error {
+		c.Single = true
+		return nil
+	}
+}

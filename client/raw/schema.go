@@ -1,0 +1,127 @@
+package raw
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/jsonschema"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/schemawire"
+)
+
+// SchemaCheck is the result of CheckSchema.
+type SchemaCheck struct {
+	Checked  uint64 // messages and recurring schedules
+	Failed   uint64
+	Failures []SchemaFailure // the first 20
+}
+
+// SchemaFailure is a stored message, or the message of a recurring schedule, that a schema would refuse.
+type SchemaFailure struct {
+	Address protocol.Address // of a schedule, only the topic
+	Cron    string           // the name of the schedule; empty for a stored message
+	Path    string           // of the offending value, such as $.items[2].price
+	Rule    string           // the schema's keyword
+	Detail  string
+}
+
+const maxSchemaFailures = 20
+
+// CheckSchema validates a topic's recent messages and those of its recurring schedules against a schema, and changes
+// nothing. It reads about recent messages: an equal share from the end of each partition, and more from the
+// larger ones if some have less than their share.
+//
+// Errors: those of SetSchema for the document, and those of Read.
+func (c Client) CheckSchema(ctx context.Context, topic string, document []byte, recent uint64) (check SchemaCheck, err error) {
+	_, schema, err := schemawire.Compile(document)
+	if err != nil {
+		return check, err
+	}
+	info, err := c.DescribeTopic(ctx, topic)
+	if err != nil {
+		return check, err
+	}
+	share := shareOf(recent, info)
+	for n, p := range info.Partitions {
+		if p.End <= p.Start || recent == 0 {
+			continue
+		}
+		from := p.End - min(share, p.End-p.Start)
+		if err := c.checkPartition(ctx, &check, schema, protocol.Address{Topic: topic, Partition: uint32(n), Offset: from}, p.End); err != nil {
+			return check, err
+		}
+	}
+	for cron, err := range c.Crons(ctx, topic) {
+		if err != nil {
+			return check, err
+		}
+		if cron.Value != nil { // a message without a value has nothing to validate
+			check.add(SchemaFailure{Address: protocol.Address{Topic: topic}, Cron: cron.Name}, schema.Validate(cron.Value))
+		}
+	}
+	return check, nil
+}
+
+// shareOf returns the most messages to take from one partition so that all partitions together give total. Partitions
+// that have less than an equal share give all that they have, and the others make up for them.
+func shareOf(total uint64, info protocol.TopicInfo) uint64 {
+	var sizes []uint64
+	for _, p := range info.Partitions {
+		sizes = append(sizes, p.End-min(p.Start, p.End))
+	}
+	slices.Sort(sizes)
+	for i, size := range sizes {
+		if share := (total-1)/uint64(len(sizes)-i) + 1; share <= size {
+			return share
+		}
+		total -= size
+	}
+	return math.MaxUint64
+}
+
+// checkPartition validates the stored messages of a partition against a schema, from one address up to the offset end,
+// and adds the results to check. If retention removes the first messages meanwhile, it starts again after them.
+// Tombstones have no value to check, and a frame in the producer's own compression counts as a failure.
+func (c Client) checkPartition(ctx context.Context, check *SchemaCheck, schema *jsonschema.Schema, from protocol.Address, end uint64) error {
+	at := from
+	frames := c.Frames(ctx, from.Topic, client.OfPartition(from.Partition),
+		client.From(protocol.At(from.Offset)), client.Until(protocol.At(end)), client.IncludeQueueOnly())
+	for f, err := range frames {
+		// Retention has removed the first messages, so start again at the first that remains.
+		if e, ok := errors.AsType[*protocol.Error](err); ok && e.Code == protocol.OffsetOutOfRange && e.From > from.Offset {
+			if from.Offset = e.From; from.Offset >= end {
+				return nil
+			}
+			return c.checkPartition(ctx, check, schema, from, end)
+		}
+		if err != nil {
+			return err
+		}
+		if f.Prelude().Codec != 0 {
+			at.Offset = f.Header().Offset()
+			check.add(SchemaFailure{Address: at}, schemawire.OwnCodec())
+		}
+		for it := protocol.Records(f); it.Next(); {
+			if at.Offset = it.Record.Offset; at.Offset >= from.Offset && at.Offset < end && it.Record.Value != nil {
+				check.add(SchemaFailure{Address: at}, schema.Validate(it.Record.Value))
+			}
+		}
+	}
+	return nil
+}
+
+// add counts a checked message. v is its violation, or nil, and f says where the message is.
+func (check *SchemaCheck) add(f SchemaFailure, v *jsonschema.Violation) {
+	check.Checked++
+	if v == nil {
+		return
+	}
+	check.Failed++
+	if len(check.Failures) < maxSchemaFailures {
+		f.Path, f.Rule, f.Detail = v.Path, v.Rule, v.Detail
+		check.Failures = append(check.Failures, f)
+	}
+}
