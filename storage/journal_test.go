@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -256,6 +257,40 @@ func TestJournalReplayUndoesNoCompaction(t *testing.T) {
 		b.requireAll(b.disk.CrashClean())
 		b.requireAll(b.powerCut())
 	})
+}
+
+func TestJournalErasesReleasedRecords(t *testing.T) {
+	secret := []byte("ann@example.com")
+	for name, trickle := range map[string]bool{"idle": false, "trickle": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBusyStore(t, 2, StoreOptions{WriteBehindInterval: time.Second})
+				hasSecret := func(name string) bool { return bytes.Contains(readWhole(t, b.disk, name), secret) }
+				b.round(10_000, true) // puts the secret beyond what a trickle overwrites
+				var batch protocol.Batch
+				require.NoError(t, batch.Add(nil, secret, nil))
+				run, err := protocol.CheckRun(batch.Seal(), 1<<20)
+				require.NoError(t, err)
+				appendRun(t, b.logs[0], run)
+				b.round(10, true)
+				require.True(t, slices.ContainsFunc(redo.Names[:], hasSecret))
+
+				for range 3 {
+					synctest.Sleep(checkpointAfter + time.Second)
+					if trickle {
+						b.round(10, true)
+					}
+				}
+				require.False(t, slices.ContainsFunc(redo.Names[:], hasSecret))
+				b.requireAll(b.powerCut())
+
+				synctest.Sleep(3 * checkpointAfter)
+				checkpoints := b.Stats().JournalCheckpoints
+				synctest.Sleep(3 * checkpointAfter)
+				require.Equal(t, checkpoints, b.Stats().JournalCheckpoints, "a blank journal rests")
+			})
+		})
+	}
 }
 
 func TestBothCopiesOfNodeRecordWhetherTheJournalExists(t *testing.T) {

@@ -86,6 +86,7 @@ type file struct {
 	// guarded by writeMu
 	header
 	end, flushed, size int64
+	dirty              int64 // up to where the file may hold records, also released ones
 }
 
 // Create makes an empty journal of at most size bytes. Files that exist are reused; they must hold no record.
@@ -228,6 +229,7 @@ func (j *Journal) write(batch []byte, last Seq) error {
 	if end > size {
 		size = max(end, min(end+growStep-end%growStep, j.limit))
 	}
+	f.dirty = max(f.dirty, end)
 	j.iov = [2][]byte{batch}
 	if size > f.size {
 		j.iov[1] = zeros[:size-end]
@@ -292,7 +294,8 @@ func (j *Journal) Flush() error {
 }
 
 // Rotate continues in the other file, unless that is still in use. It returns the generation that can be
-// released once its segments are durable; ok is false when the journal is empty or has failed.
+// released once its segments are durable; ok is false when the journal has failed, or is empty and has no released
+// record left to erase.
 func (j *Journal) Rotate() (g Generation, ok bool) {
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
@@ -304,7 +307,7 @@ func (j *Journal) Rotate() (g Generation, ok bool) {
 		return 0, false
 	case j.Holds(j.active - 1): // the other file has to be released first
 		return j.active - 1, true
-	case j.used[j.active%2] == 0 && j.err == nil:
+	case j.used[j.active%2] == 0 && j.err == nil && j.erased():
 		return 0, false
 	}
 	if j.err == nil {
@@ -317,10 +320,37 @@ func (j *Journal) Rotate() (g Generation, ok bool) {
 	return j.active - 1, true
 }
 
+// erased reports whether the files hold nothing but their headers and zeros. The caller holds writeMu.
+func (j *Journal) erased() bool { return max(j.files[0].dirty, j.files[1].dirty) <= firstBatch }
+
 // Release durably drops the records of the generation that Rotate returned, whose segments the caller has flushed. The
 // file gets a new header, and is then free for reuse. If a write had stalled the journal in that generation, the
-// journal takes records again. After an error it may be called again.
+// journal takes records again. Release also erases what is left of the file's earlier generations. After an error, the
+// next Rotate and Release continue the work.
 func (j *Journal) Release(g Generation) error {
+	f := j.files[g%2]
+	j.writeMu.Lock()
+	end, dirty := f.end, f.dirty
+	j.writeMu.Unlock()
+	if err := j.drop(g); err != nil {
+		return err
+	}
+
+	// A message that was removed from its log must not stay here. The file's next generation overwrites or erases the
+	// records of this one, so a busy journal writes few zeros. Nothing else writes the file before the next Rotate.
+	for pos := end; pos < dirty; pos += growStep {
+		if _, err := f.WriteAt(zeros[:min(growStep, dirty-pos)], pos); err != nil {
+			return fmt.Errorf("erase old records: %w", err)
+		}
+	}
+	j.writeMu.Lock()
+	defer j.writeMu.Unlock()
+	f.dirty = end
+	return nil
+}
+
+// drop gives the file of a generation a new header, which voids its records.
+func (j *Journal) drop(g Generation) error {
 	j.syncMu.Lock()
 	defer j.syncMu.Unlock()
 	f := j.files[g%2]
