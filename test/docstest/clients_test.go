@@ -3,9 +3,11 @@
 package docstest
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -170,24 +172,21 @@ func compileTypeScriptWith(t *testing.T, libraries string, programs []string) (c
 	return commands
 }
 
-// goRecipes is the program around the Go recipes.
-const goRecipes = `package main
+// goPackages are the packages that the Go blocks may use without an import. Each has the module that provides it, unless
+// the main module does.
+var goPackages = []struct{ path, module string }{
+	{path: "context"}, {path: "database/sql"}, {path: "encoding/json"}, {path: "errors"}, {path: "fmt"}, {path: "log"},
+	{path: "os"}, {path: "strconv"}, {path: "strings"}, {path: "sync"}, {path: "time"},
+	{path: "github.com/millrace-mq/millrace/client"},
+	{path: "github.com/millrace-mq/millrace/protocol"},
+	{path: "github.com/millrace-mq/millrace/client/tracing", module: "client/tracing"},
+	{path: "github.com/twmb/franz-go/pkg/kgo", module: "gateway"},
+	{path: "github.com/aws/aws-sdk-go-v2/service/sqs", module: "gateway"},
+}
 
-import (
-	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"log"
-	"os"
-	"strconv"
-	"strings"
-	"sync"
-	"time"
-
-	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/protocol"
-)
+// goFrame is the program around the declarations and the steps of a page.
+const goFrame = `
+%s
 
 func check(err error) {
 	if err != nil {
@@ -200,9 +199,38 @@ func main() {
 }
 `
 
-func TestManualRecipesInGo(t *testing.T) {
+// compileGoPage builds a program from declarations and the statements of main. It adds the imports.
+func compileGoPage(t *testing.T, declarations, steps string) string {
+	body := fmt.Sprintf(goFrame, declarations, steps)
+	code := regexp.MustCompile(`(?m)(^|\s)// .*`).ReplaceAllString(body, "")
+	head, module := "package main\n", "."
+	for _, p := range goPackages {
+		if regexp.MustCompile(`\b` + path.Base(p.path) + `\.[A-Z]`).MatchString(code) {
+			head += fmt.Sprintf("import %q\n", p.path)
+			module = cmp.Or(p.module, module)
+		}
+	}
+	binary := filepath.Join(t.TempDir(), "program")
+	require.NoError(t, os.WriteFile(binary+".go", []byte(head+body), 0o600))
+	report, err := exec.Command("go", "-C", absolutePath(t, module), "build", "-o", binary, binary+".go").CombinedOutput()
+	require.NoError(t, err, "%s", report)
+	return binary
+}
+
+// TestManualGoExamples runs the "go steps" of each page as one program, with the page's "go func" blocks.
+func TestManualGoExamples(t *testing.T) {
 	t.Parallel()
-	steps := recipesIn(t, "go steps")
-	binary := compileGo(t, fmt.Sprintf(goRecipes, steps))
-	require.Equal(t, expectedOutput(steps), runExample(t, nil, []string{binary}))
+	for name, text := range documents(t) {
+		declarations := strings.Join(blocks(text, "go func"), "\n")
+		steps := strings.Join(blocks(text, "go steps"), "\n")
+		if declarations+steps == "" {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			binary := compileGoPage(t, declarations, steps)
+			if steps != "" {
+				require.Equal(t, expectedOutput(steps), runExample(t, nil, []string{binary}))
+			}
+		})
+	}
 }
