@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
@@ -72,13 +73,13 @@ func (w *groupWorker) take() []string {
 }
 
 func (s flowSite) groupActivity(name string) (a activity.GroupActivity) {
-	require.NoError(s, s.cl.Ask(s.Context(), protocol.OpGroupActivity, name, nil, &a))
+	require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupActivity, name, nil, &a))
 	return a
 }
 
 func (s flowSite) healthNotices() string {
 	var reply adminwire.HealthReply
-	require.NoError(s, s.cl.Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
+	require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &adminwire.Health{}, &reply))
 	return strings.Join(health.TakeWarnings(&reply), "\n")
 }
 
@@ -296,7 +297,7 @@ func TestOnlyTheOwnerStoresALetterOfAVisibleRecord(t *testing.T) {
 			protocol.OffsetOutOfRange: {Group: "totals", Epoch: epoch, Offset: 1},
 			protocol.UnknownPartition: {Group: "totals", Epoch: epoch, Partition: 9},
 		} {
-			require.ErrorIs(s, s.cl.Ask(s.Context(), protocol.OpGroupDeadLetter, "a", &m, nil), want)
+			require.ErrorIs(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupDeadLetter, "a", &m, nil), want)
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -139,7 +140,7 @@ func lettersOf(ctx context.Context, cl *client.Client, view *manage.Availability
 	}
 	var readers jobwire.Readers
 	ask := jobwire.OtherReaders{Partition: origin.Partition}
-	err := cl.Ask(ctx, protocol.OpOtherReaders, origin.Topic, &ask, &readers)
+	err := raw.Of(cl).Ask(ctx, protocol.OpOtherReaders, origin.Topic, &ask, &readers)
 	if err != nil || readers.Group != "" { // a group's letter leaves nothing in the trace
 		return nil
 	}
