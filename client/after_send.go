@@ -7,7 +7,7 @@ import (
 )
 
 // AfterSend lets a SendInterceptor or BatchInterceptor see the outcome of its publish. done is called exactly once,
-// with what the sender gets, also if the publish is refused before it is sent. It must not wait for the producer.
+// with what the sender gets, also if the publish is then refused unsent. It must not wait for the producer.
 //
 // AfterSend returns false, and does nothing, unless ctx is that of a running interceptor.
 func AfterSend(ctx context.Context, done func(Ack, error)) bool {
@@ -105,23 +105,10 @@ func (p *Producer) interceptBatch(ctx context.Context, topic string, b *Batch) (
 	return in.end(), err
 }
 
-// reportRefused shows the interceptors a message that was refused before it reached them.
-func (p *Producer) reportRefused(ctx context.Context, m Message, refusal error) {
-	waiting, _ := p.interceptSend(ctx, &m) // the sender gets the earlier refusal
-	waiting.report(Ack{}, refusal)
-}
-
-// reportAtomic gives the outcome of an atomic publish to the observers of each of its messages, and returns err.
-func (p *Producer) reportAtomic(ctx context.Context, t *transaction, err error) error {
-	if len(p.sendInterceptors) == 0 {
-		return err
-	}
-	for i, m := range t.messages {
-		if i < len(t.observers) {
-			t.observers[i].report(Ack{Topic: m.Topic, Offset: NoOffset}, err)
-		} else {
-			p.reportRefused(ctx, m, err)
-		}
+// report gives the outcome of the transaction to the observers of each of its messages, and returns err.
+func (t *transaction) report(err error) error {
+	for i, waiting := range t.observers {
+		waiting.report(Ack{Topic: t.messages[i].Topic, Offset: NoOffset}, err)
 	}
 	return err
 }

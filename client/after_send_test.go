@@ -122,15 +122,20 @@ func TestAfterSendSeesEachWayToPublishOnce(t *testing.T) {
 		require.Equal(t, []client.Ack{ack}, log.expect(t, nil))
 
 		require.ErrorIs(t, p.SendAtomic(ctx, message("t"), message("vetoed"), message("t")), errVetoed)
-		log.expect(t, errVetoed, errVetoed, errVetoed)
+		log.expect(t, errVetoed, errVetoed) // the third has not entered the interceptors
 
 		ended, cancel := context.WithCancel(ctx)
 		cancel()
 		_, err = p.Send(ended, message("t"))
 		require.ErrorIs(t, err, context.Canceled)
-		log.expect(t, context.Canceled)
+		_, err = p.SendBatch(ended, "t", 0, batch())
+		require.ErrorIs(t, err, context.Canceled)
+		log.expect(t)
 
 		require.NoError(t, p.Close(ctx))
+		require.ErrorIs(t, p.SendAtomic(ctx, message("t")), client.ErrClosed)
+		log.expect(t)
+		delete(ways, "SendAtomic")
 		for name, publish := range ways {
 			require.ErrorIs(t, publish("t"), client.ErrClosed, name)
 			log.expect(t, client.ErrClosed)
@@ -150,7 +155,7 @@ func TestAfterSendSeesTransactionsAndEndsOfJobs(t *testing.T) {
 		require.NoError(t, tx.Commit(ctx))
 		log.expect(t, nil)
 		require.ErrorIs(t, tx.Async(m, nil), client.ErrTransactionEnded)
-		log.expect(t, client.ErrTransactionEnded)
+		log.expect(t)
 		require.NoError(t, transactional.Close(ctx))
 
 		q, err := c.Queue("t", "q")
@@ -159,9 +164,39 @@ func TestAfterSendSeesTransactionsAndEndsOfJobs(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, d.Emit(ctx, m, m))
 			log.expect(t, nil, nil)
-			settled := d.AckAndSendAtomic(ctx, p, m)
-			require.Error(t, settled)
-			log.expect(t, settled)
+			require.Error(t, d.AckAndSendAtomic(ctx, p, m))
+			log.expect(t)
+			break
+		}
+	})
+}
+
+func TestAfterSendTakesNoPanicForASuccess(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _, log := observedClient(t)
+		p, err := c.NewProducer(client.KeyHash(func([]byte) uint32 { panic("no hash") }))
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t"}) // from now on, the caller's goroutine hashes keys
+		require.NoError(t, err)
+		log.expect(t, nil)
+		require.Panics(t, func() {
+			_, _ = p.Send(t.Context(), client.Message{Topic: "t", Key: []byte("k")}) // it does not return
+		})
+		log.expect(t)
+	})
+}
+
+func TestRunCronIsMarkedAndNotIntercepted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _, log := observedClient(t)
+		_, err := c.PutCron(t.Context(), client.Cron{Topic: "t", Name: "s", Expression: "@yearly"})
+		require.NoError(t, err)
+		_, err = c.RunCron(t.Context(), "t", "s")
+		require.NoError(t, err)
+		log.expect(t)
+		for r, err := range c.Read(t.Context(), "t", client.From(protocol.Start)) {
+			require.NoError(t, err)
+			require.Contains(t, r.HeaderList(), client.Header{Name: client.HeaderCronManual, Value: []byte("true")})
 			break
 		}
 	})

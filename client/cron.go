@@ -20,6 +20,9 @@ const (
 	HeaderCronSkipped = cronwire.HeaderSkipped // occurrences skipped since the previous message; absent if none
 )
 
+// HeaderCronManual is "true" in a message of RunCron, and absent from an occurrence.
+const HeaderCronManual = "x-cron-manual"
+
 // CronMissed is the policy for occurrences that are more than a minute late, for example after downtime.
 type CronMissed uint8
 
@@ -211,8 +214,8 @@ func (c *Client) DescribeCron(ctx context.Context, topic, name string, times int
 	return cronInfo(topic, &page.Items[0]), nil
 }
 
-// RunCron publishes a schedule's message once, now, also while it is paused. HeaderCronTime is the present time. The
-// schedule does not change. The caller needs the rights to read and write the topic.
+// RunCron publishes a schedule's message once, now, also while it is paused. HeaderCronTime is the present time, and
+// HeaderCronManual is set. The schedule does not change. The caller needs the rights to read and write the topic.
 //
 // Errors: those of DescribeCron and Producer.Send.
 func (c *Client) RunCron(ctx context.Context, topic, name string) (Ack, error) {
@@ -228,12 +231,14 @@ func (c *Client) RunCron(ctx context.Context, topic, name string) (Ack, error) {
 	m := Message{Topic: topic, Partition: Partition(info.Partition), Lane: info.Lane, Key: info.Key, Value: info.Value}
 	m.Headers = append(info.Headers,
 		Header{HeaderCronName, []byte(name)},
-		Header{HeaderCronTime, []byte(c.now().UTC().Format(time.RFC3339))})
+		Header{HeaderCronTime, []byte(c.now().UTC().Format(time.RFC3339))},
+		Header{HeaderCronManual, []byte("true")})
 
 	p, err := c.NewProducer(NoTopicCreation(), FailOnBacklog(), Durable(protocol.LevelDurable))
 	if err != nil {
 		return Ack{}, err
 	}
+	p.sendInterceptors = nil // occurrences pass through none, and the job must get the same message
 	ack, err := p.Send(ctx, m)
 	_ = p.Close(ctx) // Send has reported the only message
 	return ack, err

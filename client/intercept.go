@@ -22,7 +22,7 @@ type GroupInterceptor func(next GroupHandler) GroupHandler
 
 // InterceptSends runs interceptors, in order, for every Message that the client's producers get. They see the
 // context of Send, AsyncContext or AckAndSend; Async has none. [AfterSend] gives them the outcome. Redriven dead
-// letters are not intercepted.
+// letters and the message of RunCron are not intercepted.
 func InterceptSends(interceptors ...SendInterceptor) Option {
 	return func(c *config) error {
 		c.intercept.sends = append(c.intercept.sends, interceptors...)

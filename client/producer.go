@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -171,13 +170,21 @@ func (p *Producer) async(ctx context.Context, m *Message, done func(Ack, error))
 //
 // Errors: those of Async; the broker's error; *DeliveryError.
 func (p *Producer) Send(ctx context.Context, m Message) (ack Ack, err error) {
-	waiting, err := p.interceptSend(ctx, &m)
-	defer func() { waiting.report(ack, err) }()
-	if err := cmp.Or(ctx.Err(), err); err != nil {
+	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
+	waiting, err := p.interceptSend(ctx, &m)
+	if err == nil {
+		ack, err = p.send(ctx, &m)
+	}
+	waiting.report(ack, err) // not deferred, because a panic would look like a success
+	return ack, err
+}
+
+// send is Send after the interceptors.
+func (p *Producer) send(ctx context.Context, m *Message) (Ack, error) {
 	w := p.getWaiter()
-	if err := p.publish(ctx, 0, &m, entry{w: w}); err != nil {
+	if err := p.publish(ctx, 0, m, entry{w: w}); err != nil {
 		p.spareWaiters.Keep(w, maxSpareWaiters)
 		return Ack{}, err
 	}
@@ -244,11 +251,19 @@ func (p *Producer) AsyncBatch(topic string, partition uint32, b *Batch, done fun
 // Errors: those of AsyncBatch, which leave b unchanged; those of Send. A batch that is withdrawn because
 // ctx ended is not restored to b.
 func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32, b *Batch) (ack Ack, err error) {
-	waiting, err := p.interceptBatch(ctx, topic, b)
-	defer func() { waiting.report(ack, err) }()
-	if err := cmp.Or(ctx.Err(), err); err != nil {
+	if err := ctx.Err(); err != nil {
 		return Ack{}, err
 	}
+	waiting, err := p.interceptBatch(ctx, topic, b)
+	if err == nil {
+		ack, err = p.sendBatch(ctx, topic, partition, b)
+	}
+	waiting.report(ack, err)
+	return ack, err
+}
+
+// sendBatch is SendBatch after the interceptors.
+func (p *Producer) sendBatch(ctx context.Context, topic string, partition uint32, b *Batch) (Ack, error) {
 	w := p.getWaiter()
 	if err := p.publishBatch(ctx, 0, topic, partition, b, entry{w: w}); err != nil {
 		p.spareWaiters.Keep(w, maxSpareWaiters)

@@ -28,7 +28,7 @@ func (p *Producer) SendAtomic(ctx context.Context, messages ...Message) error {
 		return nil
 	}
 	t := &transaction{messages: messages}
-	return p.reportAtomic(ctx, t, p.transact(ctx, t))
+	return t.report(p.transact(ctx, t))
 }
 
 // AckAndSendAtomic acks the delivery and publishes messages in one transaction; see Producer.SendAtomic. The messages
@@ -44,11 +44,10 @@ func (d *Delivery) AckAndSendAtomic(ctx context.Context, p *Producer, messages .
 // the same call of Deliveries or Work. If one lease was lost, nothing is acked or published; release the deliveries
 // then, so that the others are redelivered at once.
 func AckAllAndSendAtomic(ctx context.Context, p *Producer, deliveries []*Delivery, messages ...Message) error {
-	t := &transaction{messages: messages}
 	if len(deliveries) == 0 {
-		return p.reportAtomic(ctx, t, &protocol.Error{Code: protocol.BadRequest, Detail: "no delivery to ack"})
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "no delivery to ack"}
 	}
-	t.topic, t.partition = deliveries[0].Topic, deliveries[0].Partition
+	t := &transaction{topic: deliveries[0].Topic, partition: deliveries[0].Partition, messages: messages}
 	leased := make([]*queue.Delivery, len(deliveries))
 	for i, d := range deliveries {
 		leased[i] = &d.leased
@@ -62,7 +61,7 @@ func (p *Producer) transactWithAcks(ctx context.Context, t *transaction, leased 
 		t.input, t.acks = acks.Input, acks
 		return p.transact(ctx, t)
 	})
-	return p.reportAtomic(ctx, t, err)
+	return t.report(err)
 }
 
 // CommitAndSend commits the end of the batch and publishes messages in one transaction; see Producer.SendAtomic. The
@@ -88,7 +87,7 @@ func (b *GroupBatch) CommitAtAndSend(ctx context.Context, p *Producer, offset ui
 		t.input = in
 		return p.transact(ctx, t)
 	})
-	return p.reportAtomic(ctx, t, err)
+	return t.report(err)
 }
 
 // transaction is one call of SendAtomic, AckAndSendAtomic, CommitAndSend or their variants. It is sent as a single

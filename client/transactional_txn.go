@@ -68,7 +68,6 @@ func (t *Transaction) isOpen() bool { return !t.closed.Load() }
 // after the timeout.
 func (t *Transaction) Send(ctx context.Context, m Message) (ack Ack, err error) {
 	if err := t.enter(&m); err != nil {
-		t.sender.reportRefused(ctx, m, err)
 		return Ack{}, err
 	}
 	defer func() { t.leave(err) }()
@@ -79,7 +78,6 @@ func (t *Transaction) Send(ctx context.Context, m Message) (ack Ack, err error) 
 // fails if that does.
 func (t *Transaction) Async(m Message, done func(Ack, error)) (err error) {
 	if err := t.enter(&m); err != nil {
-		t.sender.reportRefused(context.Background(), m, err)
 		return err
 	}
 	defer func() { t.leave(err) }()

@@ -232,8 +232,8 @@ var cronRunCommand = cli.Command{
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Publish a schedule's message now",
-	Help: "The header x-cron-time has the present time. The schedule may be paused, and its times and counts do not " +
-		"change. You need the rights read and write on the topic.",
+	Help: "The header x-cron-time has the present time, and x-cron-manual is true. The schedule may be paused, and " +
+		"its times and counts do not change. You need the rights read and write on the topic.",
 	Prepare:  oneSchedule,
 	Examples: "millrace cron run reports nightly # try the job without waiting for the night",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
