@@ -13,14 +13,15 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/metric"
-	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
-	"go.opentelemetry.io/otel/semconv/v1.45.0/messagingconv"
+	semconv "go.opentelemetry.io/otel/semconv/v1.44.0"
+	"go.opentelemetry.io/otel/semconv/v1.44.0/messagingconv"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// Conventions after 1.44 rename messaging.system. They are not stable, and following them would break users' queries.
 const system = "millrace"
 
 // The conventions advise these bounds in seconds, but messagingconv does not set them.
@@ -78,7 +79,7 @@ func (t Tracer) start(ctx context.Context, name, topic string, options ...trace.
 		provider = otel.GetTracerProvider()
 	}
 	attributes := append(destination(topic),
-		semconv.MessagingSystemNameKey.String(system),
+		semconv.MessagingSystemKey.String(system),
 		semconv.MessagingOperationName(name),
 		semconv.MessagingOperationTypeKey.String(name))
 	if protocol.ValidTopic(topic) == nil {
@@ -170,6 +171,13 @@ func errorType(err error) string {
 	}
 	if errors.Is(err, protocol.Timeout) {
 		return protocol.Timeout.Name()
+	}
+	// These two have the same Go type.
+	if errors.Is(err, context.Canceled) {
+		return "canceled"
+	}
+	if errors.Is(err, client.ErrClosed) {
+		return "closed"
 	}
 	if undelivered, ok := errors.AsType[*client.DeliveryError](err); ok {
 		err = undelivered.Reason

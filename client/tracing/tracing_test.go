@@ -75,7 +75,7 @@ func TestTraceLeadsThroughARetryToAnEmittedEvent(t *testing.T) {
 		require.Contains(t, attributes, "messaging.millrace.offset")
 		delete(attributes, "messaging.millrace.offset")
 		require.Equal(t, map[string]any{
-			"messaging.system.name":                   "millrace",
+			"messaging.system":                        "millrace",
 			"messaging.operation.name":                "process",
 			"messaging.operation.type":                "process",
 			"messaging.destination.name":              "orders",

@@ -3,6 +3,7 @@ package tracing_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -104,14 +105,30 @@ func TestSendSpansAndMetricsHaveTheOutcome(t *testing.T) {
 		unit, values := s.series(t, "messaging.client.sent.messages")
 		require.Equal(t, "{message}", unit)
 		require.Equal(t, map[string]int{
-			"destination.name=usage operation.name=send system.name=millrace":                            3,
-			"error.type=UNKNOWN_TOPIC destination.name=missing operation.name=send system.name=millrace": 1,
-			"error.type=BAD_NAME operation.name=send system.name=millrace":                               1,
+			"destination.name=usage operation.name=send system=millrace":                            3,
+			"error.type=UNKNOWN_TOPIC destination.name=missing operation.name=send system=millrace": 1,
+			"error.type=BAD_NAME operation.name=send system=millrace":                               1,
 		}, values)
 		unit, values = s.series(t, "messaging.client.operation.duration")
 		require.Equal(t, "s", unit)
-		const succeeded = "destination.name=usage operation.name=send operation.type=send system.name=millrace"
+		const succeeded = "destination.name=usage operation.name=send operation.type=send system=millrace"
 		require.Equal(t, 2, values[succeeded])
+	})
+}
+
+func TestErrorTypeTellsACancellationFromAClosedProducer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startService(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, s.producer.SendAtomic(ctx, client.Message{Topic: "usage"}), context.Canceled)
+		require.NoError(t, s.producer.Close(t.Context()))
+		require.ErrorIs(t, s.producer.Async(client.Message{Topic: "usage"}, nil), client.ErrClosed)
+
+		sent := named(s.spans, "send usage")
+		require.Len(t, sent, 2)
+		require.Equal(t, "canceled", attributesOf(sent[0])["error.type"])
+		require.Equal(t, "closed", attributesOf(sent[1])["error.type"])
 	})
 }
 
@@ -119,10 +136,9 @@ func TestGroupsAndQueuesHaveProcessSpansAndMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 200
 		s := startService(t)
-		for range messages {
-			require.NoError(t, s.producer.Async(client.Message{Topic: "usage", Value: []byte("x")}, nil))
-		}
-		require.NoError(t, s.producer.Flush(t.Context()))
+		// They share a frame, so the first call gets them all.
+		together := slices.Repeat([]client.Message{{Topic: "usage", Value: []byte("x")}}, messages)
+		require.NoError(t, s.producer.SendAtomic(t.Context(), together...))
 
 		g, err := s.JoinGroup("totals", []string{"usage"}, client.InitialPosition(protocol.Start))
 		require.NoError(t, err)
@@ -147,7 +163,7 @@ func TestGroupsAndQueuesHaveProcessSpansAndMetrics(t *testing.T) {
 		first := named(s.spans, "send usage")[0]
 		require.Equal(t, first.SpanContext().SpanID(), spans[0].Links()[0].SpanContext.SpanID())
 
-		const group = "consumer.group.name=totals destination.name=usage operation.name=process system.name=millrace"
+		const group = "consumer.group.name=totals destination.name=usage operation.name=process system=millrace"
 		_, values := s.series(t, "messaging.client.consumed.messages")
 		require.Equal(t, map[string]int{group: messages, "error.type=DENIED " + group: messages}, values)
 		unit, values := s.series(t, "messaging.process.duration")
@@ -157,6 +173,6 @@ func TestGroupsAndQueuesHaveProcessSpansAndMetrics(t *testing.T) {
 		workUntilSuccess(t, s.Client, "usage", func(context.Context, *client.Delivery) error { return nil })
 		_, values = s.series(t, "messaging.client.consumed.messages")
 		require.Contains(t, values,
-			"destination.name=usage destination.subscription.name=workers operation.name=process system.name=millrace")
+			"destination.name=usage destination.subscription.name=workers operation.name=process system=millrace")
 	})
 }

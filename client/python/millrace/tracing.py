@@ -77,7 +77,7 @@ class Tracing(Hook):
 @contextlib.contextmanager
 def _span(operation: str, topic: str, kind: SpanKind, attributes: Fields, links: Sequence[Link]) -> Iterator[None]:
     common = {
-        "messaging.system.name": "millrace",
+        "messaging.system": "millrace",
         "messaging.operation.name": operation,
         "messaging.operation.type": operation,
         "messaging.destination.name": topic,

@@ -84,7 +84,7 @@ def test_a_trace_leads_through_a_retry_to_an_emitted_event() -> None:
     assert (first.status.description, second.status.is_ok) == ("the database is down", True)
     assert first.attributes and first.attributes["error.type"] == "RetryIn"
     assert second.attributes == {
-        "messaging.system.name": "millrace",
+        "messaging.system": "millrace",
         "messaging.operation.name": "process",
         "messaging.operation.type": "process",
         "messaging.destination.name": "tasks.default",

@@ -46,7 +46,7 @@ interface SpanOptions {
 async function inSpan(operation: string, topic: string, options: SpanOptions, action: () => Promise<unknown>): Promise<void> {
   const { kind, links, parent } = options;
   const attributes = {
-    'messaging.system.name': 'millrace',
+    'messaging.system': 'millrace',
     'messaging.operation.name': operation,
     'messaging.operation.type': operation,
     'messaging.destination.name': topic,

@@ -52,7 +52,7 @@ await test('each run and its event continue the trace, and only a failure is an 
   assert.equal(named('process traced-events')[0]?.parentSpanContext?.spanId, idOf(emit));
   assert.deepEqual([send?.kind, runs[3]?.kind], [SpanKind.PRODUCER, SpanKind.CONSUMER]);
   assert.deepEqual(runs[3]?.attributes, {
-    'messaging.system.name': 'millrace',
+    'messaging.system': 'millrace',
     'messaging.operation.name': 'process',
     'messaging.operation.type': 'process',
     'messaging.destination.name': 'traced',
