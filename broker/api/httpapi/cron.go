@@ -28,8 +28,8 @@ func cronRoutes() []*route {
 			"and an update keeps a pause.", withClient(putCron), bodyLimit(maxCronBytes)),
 		newRoute("GET "+one, "getCron", onTopic(protocol.OpCronList), "Show a recurring schedule and its next times", withClient(getCron)),
 		newRoute("POST "+one+"/run", "runCron", cronRunner, "Publish a schedule's message now\n"+
-			"The header x-cron-time has the present time. The schedule may be paused, and it does not change. "+
-			"Each request publishes a message.", withClient(runCron)),
+			"The header x-cron-time has the present time, and x-cron-manual is true. The schedule may be paused, "+
+			"and it does not change. Each request publishes a message.", withClient(runCron)),
 		newRoute("POST "+one+"/pause", "pauseCron", onTopic(protocol.OpCronPause), "Pause a recurring schedule\nOccurrences during the pause never fire.", withClient(pauseCron)),
 		newRoute("POST "+one+"/resume", "resumeCron", onTopic(protocol.OpCronPause), "Resume a recurring schedule", withClient(resumeCron)),
 		newRoute("DELETE "+one, "deleteCron", onTopic(protocol.OpCronDelete), "Delete a recurring schedule\nIts messages stay in the topic.", withClient(deleteCron),
@@ -230,11 +230,17 @@ func getCron(a admin, in *getCronInput) (withContent[cronSchedule], error) {
 type cronRun struct {
 	Partition uint32 `json:"partition"`
 	Offset    uint64 `json:"offset"`
+	TopicID   id     `json:"topic_id" doc:"Pass it with a position when you ask for a job's status."`
 }
 
 func runCron(a admin, in *cronPath) (cronRun, error) {
+	// This comes first, because an error after the publish would make the caller run the job again.
+	topic, err := a.DescribeTopic(a.ctx, in.Topic)
+	if err != nil {
+		return cronRun{}, err
+	}
 	ack, err := a.RunCron(a.ctx, in.Topic, in.Name)
-	return cronRun{Partition: ack.Partition, Offset: ack.Offset}, err
+	return cronRun{Partition: ack.Partition, Offset: ack.Offset, TopicID: id(topic.ID)}, err
 }
 
 func pauseCron(a admin, in *cronPath) (withContent[cronSchedule], error) {

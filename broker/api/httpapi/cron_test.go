@@ -56,7 +56,8 @@ func TestAScheduleRunsNowAndStaysAsItIs(t *testing.T) {
 		// An ID among the headers must not make a run a duplicate of another.
 		a.ok("PUT"+tick, `{"every":"10s","value":"run","headers":{"x-message-id":"same"},"priority":"high"}`)
 		testenv.Sleep(3 * time.Second)
-		partition := a.ok("POST"+tick+"/run").has("offset", "0").get("partition")
+		first := a.ok("POST"+tick+"/run").has("offset", "0")
+		partition := first.get("partition")
 		a.ok("GET"+tick).has("fired", "0").has("next_times.0", "2000-01-01T00:00:10Z")
 		testenv.Sleep(8 * time.Second)
 		a.ok("POST" + tick + "/pause")
@@ -65,6 +66,7 @@ func TestAScheduleRunsNowAndStaysAsItIs(t *testing.T) {
 		a.ok("GET /v1/topics/jobs/messages").has("*.value", "run run run").has("*.lane", "high high high").
 			has("*.headers.1.value", "tick tick tick").
 			has("*.headers.2.value", "2000-01-01T00:00:03Z 2000-01-01T00:00:10Z 2000-01-01T00:00:11Z")
+		a.ok("POST /v1/topics/jobs/messages", "x").has("topic_id", first.get("topic_id"))
 		a.do("POST /v1/topics/jobs/cron/missing/run").problem(404, "UNKNOWN_CRON", "missing")
 	})
 }

@@ -29,5 +29,14 @@ func (s *Server) AgeCredentials(by time.Duration) {
 	}
 }
 
+// ProblemOf returns the code of the response to an error, and whether that invites a retry.
+func ProblemOf(err error) (code string, retriable bool) {
+	p := problemOf(err)
+	return p.Code, p.Retriable
+}
+
+// AddKeyCounts changes the number of counts of keys that appear to be running.
+func (s *Server) AddKeyCounts(n int32) { s.keyCounts.Add(n) }
+
 // Occupy takes bytes from the budget for good.
 func (s *Server) Occupy(n int) error { return (&httplimit.Share{Budget: &s.budget}).Reserve(n) }

@@ -89,7 +89,11 @@ func problemOf(err error) *problem {
 	}
 	e, refusal := errors.AsType[*protocol.Error](err)
 	code, coded := errors.AsType[protocol.Code](err)
+	statesUnknown := refusal && e.Code == protocol.UnknownOutcome
 	switch {
+	// The code of the cause, such as a timeout, would invite a retry of what may have taken effect.
+	case errors.Is(err, protocol.UnknownOutcome) && !statesUnknown:
+		e = &protocol.Error{Code: protocol.UnknownOutcome, Detail: err.Error()}
 	// The error is a refusal of the broker, and e is used as it is, unless an unknown outcome overrides it.
 	case refusal && code != protocol.UnknownOutcome:
 	case coded:

@@ -85,6 +85,8 @@ type Server struct {
 	maxLetters int // that a page of dead letters examines
 	maxNames   int // of topics or groups that a page examines
 
+	keyCounts atomic.Int32 // running requests for the busiest keys
+
 	stopping context.Context // ends when waiting requests have to return
 	stop     context.CancelFunc
 

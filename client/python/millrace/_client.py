@@ -311,7 +311,7 @@ class Client:
     def run_schedule(self, topic: str, name: str) -> Published:
         """Publishes a recurring message once, now. The schedule may be paused, and it does not change."""
         answer = self.request("POST", topic_path(topic, "cron", name, "run"))
-        return Published(answer["partition"], answer["offset"])
+        return Published(answer["partition"], answer["offset"], topic_id=answer["topic_id"])
 
     def delete_schedule(self, topic: str, name: str, *, revision: int | None = None) -> bool:
         """Deletes a recurring message, and returns False if there is none.

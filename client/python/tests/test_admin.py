@@ -86,6 +86,7 @@ class Admin(unittest.TestCase):
         (message,) = self.client.read(self.topic).messages
         self.assertEqual((message.partition, message.offset), (published.partition, published.offset))
         self.assertIn("x-cron-time", message.headers)
+        self.assertEqual(published.topic_id, self.client.publish(self.topic, "x").topic_id)
         with self.assertRaisesRegex(MillraceError, "UNKNOWN_CRON"):
             self.client.run_schedule(self.topic, "missing")
 

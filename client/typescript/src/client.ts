@@ -270,7 +270,9 @@ export class Client {
   /** Publishes a recurring message once, now. The schedule may be paused, and it does not change. */
   async runSchedule(topic: string, name: string, { signal, ...rest }: Abortable = {}): Promise<Position> {
     refuseUnknown(rest);
-    return (await this.request('POST', topicPath(topic, 'cron', name, 'run'), {}, { signal })) as Position;
+    const answer = await this.request('POST', topicPath(topic, 'cron', name, 'run'), {}, { signal });
+    const { partition, offset, topic_id: topicId } = answer as { partition: number; offset: number; topic_id: string };
+    return { partition, offset, topicId };
   }
 
   /**

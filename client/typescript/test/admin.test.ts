@@ -75,7 +75,8 @@ await test('a schedule runs now', async () => {
   await client.ensureSchedule('tried', 'close', 'month', { cron: '@yearly' });
   const published = await client.runSchedule('tried', 'close');
   const [message] = (await client.read('tried')).messages;
-  assert.deepEqual(published, { partition: message?.partition, offset: message?.offset });
+  const { topicId } = await client.publish('tried', 'x');
+  assert.deepEqual(published, { partition: message?.partition, offset: message?.offset, topicId });
   assert.equal(message?.headers['x-cron-name'], 'close');
   await assert.rejects(client.runSchedule('tried', 'missing'), { code: 'UNKNOWN_CRON' });
 });
