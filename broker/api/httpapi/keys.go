@@ -1,11 +1,19 @@
 package httpapi
 
-import "github.com/millrace-mq/millrace/broker/api/jobs"
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/api/jobs"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxKeyCounts bounds the counts that run at once, because their tables of keys are outside the memory budget.
+const maxKeyCounts = 2
 
 type busiestKeysInput struct {
 	topicPath
 	partialChoice
-	Last  uint64 `query:"last" default:"100000" range:"1-100000" doc:"The number of messages in the sample."`
+	Last  uint64 `query:"last" default:"100000" range:"1-100000" doc:"The most messages in the sample."`
 	Limit uint32 `query:"limit" default:"10" range:"1-100" doc:"The number of keys."`
 }
 
@@ -15,6 +23,12 @@ type busiestKeys struct {
 }
 
 func listBusiestKeys(a admin, in *busiestKeysInput) (out busiestKeys, err error) {
+	running := a.keyCounts.Add(1)
+	defer a.keyCounts.Add(-1)
+	if running > maxKeyCounts {
+		detail := fmt.Sprintf("this node is already counting keys for %d requests", maxKeyCounts)
+		return out, &protocol.Error{Code: protocol.Throttled, Detail: detail, Hint: "try again in a few seconds"}
+	}
 	if err := a.awaitListRoom(); err != nil {
 		return out, err
 	}

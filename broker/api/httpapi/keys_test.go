@@ -1,12 +1,17 @@
 package httpapi_test
 
 import (
+	"context"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/api/jobs"
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -47,7 +52,7 @@ func TestBusiestKeysCoverOnePeriodInUnevenPartitions(t *testing.T) {
 			testenv.Sleep(time.Second)
 		}
 		a.ok(getKeys+"?last=1000").has("keys.*.key", "loud quiet").has("keys.*.share", "0.9 0.06").
-			has("keys.*.partition", "0 1").has("messages", "1000").has("without_key", "40").has("estimated", "false")
+			has("keys.*.partition", "0 1").has("messages", "1000").has("without_key", "40").has("held_partitions", "[]")
 		a.ok(getKeys+"?last=50").has("keys.*.messages", "45 3").has("without_key", "2")
 		a.ok(getKeys+"?limit=1").has("keys.*.key", "earlier").has("messages", "7000").has("distinct", "3")
 		a.do(getKeys+"?last=100001").problem(400, "BAD_REQUEST", "last")
@@ -64,15 +69,53 @@ func TestBusiestKeysMayBeBinaryEmptyOrLong(t *testing.T) {
 		put(0, []byte{}, 1, 1)
 		begin(a.t, c, "open", 0) // it must not make the request wait
 		a.ok(getKeys).has("keys.*.messages", "4 3 2 1").has("keys.0.key_base64", "/w==").has("without_key", "0").
-			has("keys.1.key", long[:255]).has("keys.1.truncated", "true").has("keys.3.key", "")
+			has("keys.1.key", long[:255]).has("keys.1.truncated", "true").has("keys.3.key", "").
+			has("held_partitions", "[0]")
 	})
 }
 
-func TestBusiestKeysOfLargeMessagesAreEstimated(t *testing.T) {
+func TestBusiestKeysOfLargeMessagesAreThoseOfTheLatest(t *testing.T) {
 	runWithKeys(t, func(a *api, _ *client.Client, put putKeys) {
-		put(0, []byte("small"), 9900, 1)
-		put(1, []byte("large"), 100, 32<<10) // its share of the bytes to read is 655 KiB
-		a.ok(getKeys).has("keys.*.messages", "9900 100").has("estimated", "true")
+		put(0, []byte("earlier"), 70, 512<<10)
+		testenv.Sleep(time.Second)
+		put(0, []byte("flood"), 70, 512<<10)
+		a.ok(getKeys).has("keys.*.key", "flood earlier").has("keys.*.messages", "70 30").has("messages", "100")
+
+		// The size of these suggests that all messages fit.
+		testenv.Sleep(time.Second)
+		put(1, []byte("small"), 1000, 1)
+		a.ok(getKeys).has("keys.0.key", "small").has("keys.0.share", "1")
+	})
+}
+
+func TestBusiestKeysAreCountedTwiceAtOnceAtMost(t *testing.T) {
+	runWithKeys(t, func(a *api, _ *client.Client, _ putKeys) {
+		a.server.AddKeyCounts(2)
+		a.do(getKeys).problem(429, "THROTTLED", "already counting keys")
+		a.server.AddKeyCounts(-1)
+		a.ok(getKeys)
+		a.ok(getKeys)
+	})
+}
+
+func TestBusiestKeysNameThePartitionThatTakesTooLong(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		a := serve(t, b)
+		a.topic("t", 4)
+		a.ok("POST /v1/topics/t/messages?partition=2", "x")
+		var stalled atomic.Bool
+		c := b.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if stalled.Load() {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return b.Dial(ctx, network, addr)
+		}))
+		stalled.Store(true) // a reader needs a new connection
+		_, err := jobs.BusiestKeys(t.Context(), c, new(manage.Availability), "t", 10, 10)
+		require.ErrorIs(t, err, protocol.Timeout)
+		require.ErrorContains(t, err, "not counted within a minute: read partition 2")
 	})
 }
 

@@ -114,7 +114,7 @@ func routes() []*route {
 			newRoute("GET "+topic+"/backlog", "getBacklog", onTopic(protocol.OpTopicBacklog), "Show the backlog that max_backlog limits", withClient(getBacklog)),
 			newRoute("GET "+topic+"/keys", "listBusiestKeys", topicReader, "Name the busiest keys\n"+
 				"The sample is the topic's latest messages, from the same period in all partitions. "+
-				"A request reads about 64 MiB at most.", withPartial(listBusiestKeys)),
+				"It has fewer messages if they would exceed 64 MiB.", withPartial(listBusiestKeys)),
 			newRoute("GET "+topic+"/open-transactions", "listOpenTransactions", onTopic(protocol.OpProducerList), "List the open transactions that readers wait for\n"+
 				"For each partition, it is the one with the first message. A partition without such a transaction is left out.", withPartial(listOpenTransactions)),
 			newRoute("POST "+topic+"/trim", "trimTopic", onTopic(protocol.OpTopicTrim), "Remove the messages before a position", withClient(trimTopic)),

@@ -23,11 +23,12 @@ var Keys = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Name the busiest keys of a topic",
 	Help: "# The sample\n" +
-		"It counts the topic's latest messages, from the same period in all partitions. It reads about 64 MiB at " +
-		"most, and estimates the counts beyond that. You need the right read on the topic.\n" +
+		"It counts the topic's latest messages, from the same period in all partitions. It counts fewer if they " +
+		"would exceed 64 MiB. You need the right read on the topic.\n" +
 		"# Output\n" +
 		"Keys are quoted, with escapes for bytes that are not printable, and cut to 256 bytes. With -o json: " +
-		`{"keys":[{"key","partition","messages","share"}],"messages","without_key","distinct","from","to","estimated"}.`,
+		`{"keys":[{"key","partition","messages","share"}],"messages","without_key","distinct","from","to",` +
+		`"held_partitions"}. In held partitions, an open transaction keeps the latest messages out of the sample.`,
 	Prepare: "millrace produce usage -k acme x",
 	Examples: "millrace topics keys usage # which tenant floods the topic?\n" +
 		"millrace topics keys usage --last 1000 -n 3 # the three busiest among the last 1,000 messages",
@@ -58,15 +59,15 @@ var Keys = cli.Command{
 
 // printKeys quotes each key, so that none can imitate a row, or the messages without a key.
 func printKeys(w io.Writer, s *jobs.KeySample) {
+	if len(s.Held) > 0 {
+		fmt.Fprintf(w, "open transactions hide the latest messages of these partitions: %v\n", s.Held)
+	}
 	if s.Messages == 0 {
 		fmt.Fprintln(w, "no messages")
 		return
 	}
 	fmt.Fprintf(w, "the latest %s, from %s to %s: %s\n",
 		display.Count(s.Messages, "message"), s.From, s.To, display.Count(s.Distinct, "key"))
-	if s.Estimated {
-		fmt.Fprintln(w, "the counts are estimated from a part, because the messages are large")
-	}
 	fmt.Fprintf(w, "\n%6s  %8s  %9s  KEY\n", "SHARE", "MESSAGES", "PARTITION")
 	const row = "%5.1f%%  %8d  %9v  %s\n"
 	for _, k := range s.Keys {
