@@ -29,6 +29,8 @@ type Table[T any] struct {
 	loaded chan struct{} // closed when rows is first set
 	ended  chan struct{} // closed when follow has returned
 
+	splitLogged bool // owned by follow
+
 	// guarded by mu; only follow writes them, so it reads them without the lock
 	mu         sync.RWMutex
 	rows       *tableRows[T]
@@ -39,7 +41,7 @@ type Table[T any] struct {
 // Table loads a compacted topic into memory, and returns once it has caught up. ctx limits only that wait: the table
 // then follows the topic until Close. [Codec.Table] also decodes the values.
 //
-// Errors: those of Read, such as protocol.UnknownTopic and protocol.Denied.
+// Errors: those of Read; protocol.BadRequest if the topic is not compacted and has a retention limit.
 func (c *Client) Table(ctx context.Context, topic string) (*Table[[]byte], error) {
 	return openTable[[]byte](ctx, c, topic, nil)
 }
@@ -144,7 +146,9 @@ func (t *Table[T]) follow(ctx context.Context) {
 			backoff.Reset()
 			logged = false
 		}
-		if !logged && !lostPosition(err) {
+		if lostPosition(err) {
+			queue.VisibleLog(peer).Warn("millrace: a table loads its topic again", "topic", t.topic, "err", err)
+		} else if !logged {
 			queue.VisibleLog(peer).Warn("millrace: a table is stale until it can read its topic",
 				"topic", t.topic, "err", err)
 			logged = true
@@ -164,12 +168,28 @@ func lostPosition(err error) bool {
 		errors.Is(err, protocol.LostSuffix)
 }
 
+// acceptSettings refuses a topic that removes messages by age or size instead of by key.
+func (t *Table[T]) acceptSettings(settings protocol.TopicSettings) error {
+	cleanup, _ := settings.Get(protocol.SettingCleanup)     // a setting that is not listed is 0
+	age, _ := settings.Get(protocol.SettingRetention)       // likewise
+	size, _ := settings.Get(protocol.SettingRetentionBytes) // likewise
+	compacted := protocol.Cleanup(cleanup)&protocol.CleanupCompact != 0
+	keepsAll := age == 0 && size == 0
+	if compacted || keepsAll {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Setting: "cleanup",
+		Detail: fmt.Sprintf("topic %s is not compacted, so a table would lack the keys that retention removes", t.topic),
+		Hint: fmt.Sprintf("call EnsureTopic with TopicCleanup(protocol.CleanupCompact), "+
+			"or run: millrace topics set %s cleanup=compact", t.topic)}
+}
+
 // read fills new rows from the start of the topic, and applies later records to them until it fails. The rows replace
 // the table's once they have caught up, and need no lock before that.
 func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
 	rows := newTableRows[T]()
 	watch := func(cfg *reader.Config) error {
-		cfg.Stale = t.markStale
+		cfg.Stale, cfg.Accept = t.markStale, t.acceptSettings
 		cfg.CaughtUp = func() {
 			if !caughtUp {
 				t.logUndecodable(len(rows.undecodable))
@@ -189,14 +209,19 @@ func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
 		}
 		change := t.changeOf(rec, rows)
 		if !caughtUp {
-			rows.apply(rec, change)
+			if rows.apply(rec, change) {
+				t.logSplit(rec)
+			}
 			rows = rows.swept(false)
 			continue
 		}
 		allDecoded := len(rows.undecodable) == 0
 		t.mu.Lock()
-		rows.apply(rec, change)
+		split := rows.apply(rec, change)
 		t.mu.Unlock()
+		if split {
+			t.logSplit(rec)
+		}
 		if allDecoded {
 			t.logUndecodable(len(rows.undecodable))
 		}
@@ -239,6 +264,18 @@ func (t *Table[T]) markStale(cause error) {
 		t.staleSince = time.Now()
 	}
 	t.staleCause = cause
+}
+
+// logSplit warns of the first record whose key is also in another partition. It omits the key, which may be secret.
+func (t *Table[T]) logSplit(rec *Record) {
+	if t.splitLogged {
+		return
+	}
+	t.splitLogged = true
+	queue.VisibleLog(t.c.peer).Warn("millrace: a table has a key in several partitions, "+
+		"so it can return after a delete; make all producers use the topic's key_hash, "+
+		"send the key's tombstone to each partition, and publish its value again if it has one",
+		"topic", t.topic, "partition", rec.Partition, "offset", rec.Offset)
 }
 
 // logUndecodable leaves out the keys and the reasons, which may quote the values.

@@ -128,14 +128,17 @@ func (r *tableRows[T]) growIndex() {
 	r.index = grown
 }
 
-// apply makes the change that a record stands for, unless another partition had a later record of the key.
-func (r *tableRows[T]) apply(rec *Record, change rowChange[T]) {
+// apply makes the change that a record stands for, unless another partition had a later record of the key. It
+// reports whether another partition had one at all.
+func (r *tableRows[T]) apply(rec *Record, change rowChange[T]) (split bool) {
+	known := r.count
 	row := r.obtain(viewString(rec.Key))
 	partition := uint16(rec.Partition)
+	split = r.count == known && partition != row.partition
 	isOlder := rec.Timestamp < row.time || rec.Timestamp == row.time && partition < row.partition
-	if partition != row.partition && isOlder {
+	if split && isOlder {
 		r.replaced += int(change.held)
-		return
+		return split
 	}
 	r.replaced += int(row.held)
 	row.value, row.held, row.time, row.partition = change.value, change.held, rec.Timestamp, partition
@@ -145,6 +148,7 @@ func (r *tableRows[T]) apply(rec *Record, change rowChange[T]) {
 	} else if len(r.undecodable) > 0 {
 		delete(r.undecodable, row.key)
 	}
+	return split
 }
 
 func (r *tableRows[T]) setPresent(row *tableRow[T], present bool) {

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -59,6 +61,48 @@ func (k *keyedTopic) remove(key string) {
 	k.t.Helper()
 	k.send(client.Message{Key: []byte(key)})
 }
+
+// batch sends pairs of a key and a value in one frame. An empty value is a tombstone.
+func (k *keyedTopic) batch(pairs ...string) {
+	k.t.Helper()
+	p := producer(k.t, k.c, client.Linger(time.Second))
+	for i := 0; i < len(pairs); i += 2 {
+		m := client.Message{Topic: "t", Key: []byte(pairs[i])}
+		if pairs[i+1] != "" {
+			m.Value = []byte(pairs[i+1])
+		}
+		require.NoError(k.t, p.Async(m, nil))
+	}
+	require.NoError(k.t, p.Close(within(k.t)))
+}
+
+// expireTombstones needs a delete_retention below a minute.
+func (k *keyedTopic) expireTombstones() {
+	for range 3 {
+		k.compact()
+		testenv.Sleep(time.Minute)
+	}
+}
+
+// tableLog collects what a client logs.
+type tableLog struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *tableLog) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *tableLog) count(s string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Count(l.text.String(), s)
+}
+
+func (l *tableLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
 func (k *keyedTopic) compact() {
 	k.t.Helper()
@@ -212,6 +256,11 @@ func TestCaughtUpReaderFollowsAddedPartitions(t *testing.T) {
 }
 
 func TestReaderHasNotCaughtUpWithoutTheRecordThatReplacedOne(t *testing.T) {
+	t.Run("in the middle", func(t *testing.T) { testReplacementIsRead(t, "30") })
+	t.Run("before the stop", func(t *testing.T) { testReplacementIsRead(t, "39") })
+}
+
+func testReplacementIsRead(t *testing.T, key string) {
 	testenv.Run(t, func(t *testing.T) {
 		k := newKeyedTopic(t, testenv.Start(t).Client(), compactedTopic, client.TopicSegmentBytes(64<<10))
 		for i := range 40 {
@@ -227,7 +276,7 @@ func TestReaderHasNotCaughtUpWithoutTheRecordThatReplacedOne(t *testing.T) {
 				break
 			}
 			if len(keys) == 0 {
-				k.put("30", "replaced")
+				k.put(key, "replaced")
 				k.compact()
 			}
 			keys[string(rec.Key)] = true
@@ -305,8 +354,10 @@ func TestTableSaysWhyItCannotLoad(t *testing.T) {
 
 func TestTableHasTheNewestValueOfAKeyThatMoved(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		k := newKeyedTopic(t, testenv.Start(t).Client(), client.TopicPartitions(2))
-		table := tableOf(t, k.c)
+		var log tableLog
+		b := testenv.Start(t)
+		k := newKeyedTopic(t, b.Client(), client.TopicPartitions(2), client.TopicRetention(0))
+		table := tableOf(t, b.Client(client.Logger(log.logger())))
 		send := func(partition uint32, key string, value []byte) {
 			testenv.Sleep(time.Millisecond)
 			k.send(client.Message{Partition: client.Partition(partition), Key: []byte(key), Value: value})
@@ -317,6 +368,7 @@ func TestTableHasTheNewestValueOfAKeyThatMoved(t *testing.T) {
 		send(1, "deleted below", []byte("old"))
 		k.ensure(client.TopicPartitions(3))
 		testenv.Sleep(20 * time.Second)
+		require.Zero(t, log.count("several partitions"))
 		send(2, "up", []byte("new"))
 		send(0, "down", []byte("new"))
 		send(2, "deleted above", nil)
@@ -324,19 +376,126 @@ func TestTableHasTheNewestValueOfAKeyThatMoved(t *testing.T) {
 		testenv.Sleep(time.Second)
 		want := map[string]string{"up": "new", "down": "new"}
 		requireTable(t, want, table)
-		requireTable(t, want, tableOf(t, k.c))
+		require.Equal(t, 1, log.count("several partitions"))
+		requireTable(t, want, tableOf(t, b.Client(client.Logger(log.logger()))))
+		require.Equal(t, 2, log.count("several partitions"))
 	})
 }
 
+func TestTableRefusesATopicThatLosesKeys(t *testing.T) {
+	forever := client.TopicRetention(0)
+	both := client.TopicCleanup(protocol.CleanupCompact | protocol.CleanupDelete)
+	for name, tc := range map[string]struct {
+		opts    []client.TopicOption
+		refused bool
+	}{
+		"default":        {nil, true},
+		"size limit":     {[]client.TopicOption{forever, client.TopicRetentionBytes(1 << 30)}, true},
+		"no limit":       {[]client.TopicOption{forever}, false},
+		"compact,delete": {[]client.TopicOption{both}, false},
+	} {
+		runSubtest(t, name, func(t *testing.T) {
+			k := newKeyedTopic(t, testenv.Start(t).Client(), tc.opts...)
+			k.put("a", "1")
+			if tc.refused {
+				_, err := k.c.Table(within(t), "t")
+				require.ErrorIs(t, err, protocol.BadRequest)
+				require.ErrorContains(t, err, "millrace topics set t cleanup=compact")
+				k.ensure(compactedTopic)
+			}
+			requireTable(t, map[string]string{"a": "1"}, tableOf(t, k.c))
+		})
+	}
+}
+
+func TestTableContinuesItsLoadUnlessATombstoneMayHaveExpired(t *testing.T) {
+	for name, expires := range map[string]bool{"brief": false, "long": true} {
+		runSubtest(t, name, func(t *testing.T) {
+			b := testenv.Start(t)
+			k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicDeleteRetention(50*time.Second))
+			const keys = 50
+			for i := range keys {
+				k.put(fmt.Sprint(i), string(make([]byte, 256<<10))) // more than the reader's credit in all
+			}
+			k.put("last", "1")
+			k.put("last", "2")
+			k.compact()
+			var log tableLog
+			c := b.Client(client.Logger(log.logger()))
+			decoded := 0
+			interrupting := client.NewCodec(nil, func([]byte) (int, error) {
+				if decoded++; decoded > 1 {
+					return 0, nil
+				}
+				b.DropConnections()
+				if expires {
+					k.remove("0")
+					k.put("last", "3")
+					k.expireTombstones()
+				}
+				return 0, nil
+			})
+			table, err := interrupting.Table(t.Context(), c, "t")
+			require.NoError(t, err)
+			table.Close()
+			_, kept := table.Get("0")
+			require.Equal(t, !expires, kept)
+			require.Equal(t, expires, decoded > keys+1)
+			require.Equal(t, expires, log.count("loads its topic again") == 1)
+		})
+	}
+}
+
+func TestTableLoadsAgainForAnAbortOnlyAfterALongOutage(t *testing.T) {
+	for outage, loads := range map[time.Duration]int32{time.Second: 1, 10 * time.Minute: 2} {
+		runSubtest(t, outage.String(), func(t *testing.T) {
+			b := testenv.Start(t)
+			k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicDeleteRetention(10*time.Minute))
+			k.put("a", "1")
+			c, cut := cutOffClient(b)
+			var decoded atomic.Int32
+			counting := client.NewCodec(nil, func([]byte) (int32, error) { return decoded.Add(1), nil })
+			table, err := counting.Table(within(t), c, "t")
+			require.NoError(t, err)
+			defer table.Close()
+			cut(true)
+			require.NoError(t, k.begin().Abort(within(t)))
+			testenv.Sleep(outage)
+			cut(false)
+			_, err = table.Stale()
+			require.NoError(t, err)
+			require.Equal(t, loads, decoded.Load())
+		})
+	}
+}
+
 func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
+	value := strings.Repeat("compressible", 500)
+	singly := func(k *keyedTopic) {
+		k.remove("a")
+		k.put("b", value)
+	}
+	batched := func(opts ...client.TopicOption) func(*keyedTopic) {
+		return func(k *keyedTopic) {
+			k.ensure(opts...)
+			k.batch("a", "", "b", value)
+			k.expireTombstones()
+			for f, err := range k.c.Frames(within(k.t), "t", client.From(protocol.At(1)), client.Until(protocol.End)) {
+				require.NoError(k.t, err)
+				require.EqualValues(k.t, 2, f.Header().RecordCount(), "no gap lies before the frame")
+			}
+		}
+	}
 	for name, lose := range map[string]func(k *keyedTopic){
 		"compacted": func(k *keyedTopic) {
-			for range 3 {
-				k.compact()
-				testenv.Sleep(time.Minute)
-			}
+			singly(k)
+			k.expireTombstones()
 		},
+		"plain batch":   batched(),
+		"LZ4 batch":     batched(client.TopicCompression(protocol.CompressionLZ4)),
+		"DEFLATE batch": batched(client.TopicCompress(true)),
 		"trimmed": func(k *keyedTopic) {
+			singly(k)
 			_, err := k.c.TrimTopic(within(k.t), "t", 0, protocol.At(2), false)
 			require.NoError(k.t, err)
 		},
@@ -345,7 +504,7 @@ func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
 			k.ensure(compactedTopic)
 			k.p = producer(k.t, k.c)
 			k.put("b", "0")
-			k.put("b", "1")
+			k.put("b", value)
 		},
 	} {
 		runSubtest(t, name, func(t *testing.T) {
@@ -355,8 +514,6 @@ func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
 			c, cut := cutOffClient(b)
 			table := tableOf(t, c)
 			cut(true)
-			k.remove("a")
-			k.put("b", "1")
 			lose(k)
 			for rec, err := range k.c.Read(within(t), "t", client.Until(protocol.End)) {
 				require.NoError(t, err)
@@ -367,7 +524,7 @@ func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
 			require.Positive(t, age)
 			require.Equal(t, 1, table.Len(), "a stale table keeps its contents")
 			cut(false)
-			requireTable(t, map[string]string{"b": "1"}, table)
+			requireTable(t, map[string]string{"b": value}, table)
 		})
 	}
 }

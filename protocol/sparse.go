@@ -84,10 +84,16 @@ func restamp(to, of Frame) {
 	stamp.Apply(to)
 }
 
+// Sparse reports whether f is a data frame that compaction has rewritten, whether or not it is compressed.
+func (f Frame) Sparse() bool {
+	p := f.Prelude()
+	sparse := p.Layout == LayoutSparse && p.Codec == 0 || p.Layout.decompressed() == LayoutSparse
+	return sparse && p.Opcode == 0
+}
+
 // Live is the number of records in the stored frame f: its recordCount, or the number that compaction left.
 func (f Frame) Live() uint32 {
-	p := f.Prelude()
-	if sparse := p.Layout == LayoutSparse && p.Codec == 0 || p.Layout.decompressed() == LayoutSparse; !sparse || p.Opcode != 0 {
+	if !f.Sparse() {
 		return f.Header().RecordCount()
 	}
 	n := uint32(0)

@@ -47,6 +47,7 @@ type MemoryOptions struct {
 type memoryTopic struct {
 	id    uint64
 	parts []*memoryPart
+	given map[protocol.SettingID]uint64 // the settings that were named, which have no effect
 }
 
 type memoryPart struct {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestMemoryServesTables(t *testing.T) {
@@ -23,6 +24,14 @@ func TestMemoryServesTables(t *testing.T) {
 	}
 	put(1, "a", []byte("1"))
 	put(0, "a", []byte("2"))
+	_, err := c.Table(t.Context(), "t")
+	require.ErrorContains(t, err, "not compacted")
+	compact := func() {
+		_, err := c.EnsureTopic(t.Context(), "t",
+			client.TopicPartitions(2), client.TopicCleanup(protocol.CleanupCompact))
+		require.NoError(t, err)
+	}
+	compact()
 	table, err := client.Codec[int]{}.Table(t.Context(), c, "t")
 	require.NoError(t, err)
 	defer table.Close()
@@ -38,6 +47,7 @@ func TestMemoryServesTables(t *testing.T) {
 	await(map[string]int{"b": 3})
 
 	require.NoError(t, c.DeleteTopic(t.Context(), "t"))
+	compact()
 	put(1, "c", []byte("4"))
 	await(map[string]int{"c": 4})
 }

@@ -18,9 +18,11 @@ func (m *Memory) topicRequest(op protocol.Opcode, name string, args []byte) (Mes
 			return nil, &protocol.Error{Code: protocol.Exists, Detail: name}
 		}
 		n, _ := s.Get(protocol.SettingPartitions)
-		if _, err := m.obtain(name, true, int(n)); err != nil {
+		t, err := m.obtain(name, true, int(n))
+		if err != nil {
 			return nil, err
 		}
+		t.note(s)
 		return m.info(name)
 	case protocol.OpTopicAlter:
 		return m.alter(name, args)
@@ -36,12 +38,33 @@ func (m *Memory) topicRequest(op protocol.Opcode, name string, args []byte) (Mes
 	return nil, &protocol.Error{Code: protocol.Unsupported, Detail: op.String()}
 }
 
+// tableSettings are reported, so that a table refuses the same topics as with the real broker.
+var tableSettings = []protocol.SettingID{
+	protocol.SettingRetention, protocol.SettingRetentionBytes, protocol.SettingCleanup, protocol.SettingDeleteRetention,
+}
+
+func (t *memoryTopic) note(settings protocol.TopicSettings) {
+	if t.given == nil {
+		t.given = map[protocol.SettingID]uint64{}
+	}
+	for _, s := range settings {
+		t.given[s.ID] = s.Value
+	}
+}
+
 func (m *Memory) info(name string) (Message, error) {
 	t, err := m.obtain(name, false, 0)
 	if err != nil {
 		return nil, err
 	}
 	info := &protocol.TopicInfo{Name: name, ID: t.id, Settings: protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(len(t.parts))}}}
+	for _, id := range tableSettings {
+		value, ok := t.given[id]
+		if !ok {
+			value = id.Spec().Default
+		}
+		info.Settings = append(info.Settings, protocol.Setting{ID: id, Value: value})
+	}
 	for _, p := range t.parts {
 		info.Partitions = append(info.Partitions, protocol.PartitionInfo{End: p.end, Durable: p.end, Segments: 1})
 	}
@@ -62,7 +85,7 @@ func (m *Memory) remove(name string) error {
 	return nil
 }
 
-// alter raises the number of partitions.
+// alter raises the number of partitions, and notes the other settings.
 func (m *Memory) alter(name string, args []byte) (Message, error) {
 	var s protocol.TopicSettings
 	if err := s.Decode(args); err != nil {
@@ -72,6 +95,7 @@ func (m *Memory) alter(name string, args []byte) (Message, error) {
 	if err != nil {
 		return nil, err
 	}
+	t.note(s)
 	if n, ok := s.Get(protocol.SettingPartitions); ok {
 		for uint64(len(t.parts)) < n {
 			t.parts = append(t.parts, newMemoryPart())

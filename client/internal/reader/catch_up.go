@@ -1,8 +1,11 @@
 package reader
 
 import (
+	"context"
 	"errors"
+	"math"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,12 +19,16 @@ import (
 // ErrOvertaken ends a read with Config.Stale when compaction has removed records before they were read.
 var ErrOvertaken = errors.New("client: compaction has removed records that were not read yet")
 
+// assumedGrace is reader.grace for a user who may not describe the topic.
+const assumedGrace = time.Minute
+
 // phase is how far a partition is from being followed.
 type phase uint8
 
 const (
-	loading    phase = iota // it has been neither followed nor interrupted
-	recovering              // it was interrupted
+	loading    phase = iota // it has been neither followed, nor interrupted after its first record
+	resumed                 // it was interrupted while it was loading
+	recovering              // it was interrupted while it was followed
 	following
 )
 
@@ -30,9 +37,35 @@ type round struct {
 	accepted  bool   // the response has arrived
 	delivered bool   // the last run was read
 	stop      uint64 // from the response
+	end       uint64 // of the partition, from the last run
 
 	// needed is the partition's end when it last sent compacted records. Those that replace them lie before it.
 	needed uint64
+}
+
+// learnSettings gives the topic's settings to Config.Accept, once for each read, if the user may describe the topic.
+//
+// Errors: those of Config.Accept and of the request.
+func (r *reader) learnSettings(ctx context.Context) error {
+	if r.cfg.Accept == nil || r.described {
+		return nil
+	}
+	payload, _, err := r.conn.Start(wire.NewCall(), protocol.OpTopicDescribe, 0, r.cfg.Topic, nil).Wait(ctx)
+	if errors.Is(err, protocol.Denied) {
+		r.described, r.grace = true, assumedGrace
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	var info protocol.TopicInfo
+	if err := info.Decode(payload); err != nil {
+		return err
+	}
+	// The other half allows for clocks that differ, and for an interruption that is noticed late.
+	millis, _ := info.Settings.Get(protocol.SettingDeleteRetention) // without it, no interruption is brief
+	r.described, r.grace = true, time.Duration(min(millis, math.MaxInt64/uint64(time.Millisecond)))*time.Millisecond/2
+	return r.cfg.Accept(info.Settings)
 }
 
 // readsInRound reports whether the partition's next subscription is a round.
@@ -49,6 +82,10 @@ func (r *reader) advanceRounds() {
 	for _, p := range r.parts {
 		if !p.round.accepted || !p.round.delivered {
 			continue
+		}
+		// No frame shows the gap if compaction has removed the last records before the stop.
+		if p.next < p.round.stop {
+			p.round.needed = p.round.end
 		}
 		// Otherwise a key might be missing, because compaction has replaced its record by one after the stop.
 		if p.round.needed <= p.round.stop {
@@ -73,13 +110,19 @@ func (r *reader) fallBehind(err error, parts ...*part) {
 		return
 	}
 	for _, p := range parts {
-		if p.started {
-			p.phase = recovering
+		switch {
+		case p.phase == following:
+			p.phase, p.exposedAt = recovering, wallClock()
+		case p.phase == loading && p.lastEnd != 0:
+			p.phase = resumed
 		}
 	}
 	r.current = false
 	r.cfg.Stale(err)
 }
+
+// wallClock returns the time without its monotonic reading, which stands still while the machine sleeps.
+func wallClock() time.Time { return time.Now().Round(0) }
 
 // checkCompaction looks at a frame of a run that may have gaps.
 //
@@ -88,15 +131,28 @@ func (r *reader) checkCompaction(p *part, pc *wire.Piece, f protocol.Frame) erro
 	base, end := f.Span()
 	isData := f.Opcode() == protocol.ControlNone
 	aborted := isData && txn.IsAborted(f)
-	thinned := isData && end > p.next && f.Prelude().Layout == protocol.LayoutSparse
+	thinned := end > p.next && f.Sparse()
 	removed := !aborted && (base > p.next || thinned)
 	if removed {
 		p.round.needed = pc.End
 	}
-	// The placeholder for aborted records does not say where they begin, so it can hide a gap from an outage.
-	overtaken := removed && p.phase != loading || aborted && p.phase == recovering
-	if overtaken && r.cfg.Stale != nil {
+	if r.cfg.Stale != nil && (removed || aborted) && r.mayMissTombstone(p, aborted) {
 		return ErrOvertaken
 	}
 	return nil
+}
+
+// mayMissTombstone reports whether a gap may have held the tombstone of a key that was read. The placeholder for
+// aborted records counts as a gap after an interruption, because it does not say where they begin.
+func (r *reader) mayMissTombstone(p *part, aborted bool) bool {
+	graceOver := wallClock().Sub(p.exposedAt) >= r.grace
+	switch p.phase {
+	case resumed:
+		return graceOver
+	case recovering:
+		return !aborted || graceOver
+	case following:
+		return !aborted
+	}
+	return false
 }

@@ -41,6 +41,10 @@ type Config struct {
 	// Stale is for a reader that keeps a copy of the topic, and needs CaughtUp. It is called at each interruption, and
 	// CaughtUp is then called again. The read fails with ErrOvertaken if it may have missed a tombstone.
 	Stale func(cause error)
+
+	// Accept, which Stale needs, may refuse the topic's settings with a *protocol.Error before the first record. It is
+	// not called if the user may not describe the topic.
+	Accept func(protocol.TopicSettings) error
 }
 
 // Records iterates over records; see client.Client.Read. It yields values of type R, and decodes into the
@@ -148,6 +152,9 @@ type part struct {
 
 	phase phase
 	round round
+	// exposedAt is when the load began, or when the partition was last followed. An unread tombstone of a key that was
+	// read can only have been compacted since then, and stays for delete_retention from that moment.
+	exposedAt time.Time
 
 	resubscribe func() // subscribes again on the same connection
 	shares      bool   // other partitions are read at the same time
@@ -177,6 +184,9 @@ type reader struct {
 	read    uint64           // number of records read
 	backoff wire.Backoff
 	current bool // Config.CaughtUp was called, and Config.Stale was not called since
+
+	described bool          // learnSettings has had its answer
+	grace     time.Duration // how long a tombstone is sure to stay after it was compacted
 
 	suspended []*part // the partitions that cannot be read now, while the others go on
 
@@ -239,11 +249,12 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 		// The piece is used up. The last piece of a run may also say that the partition has been read to its end.
 		if r.pos == len(pc.Data) {
 			over := pc.Last && pc.Flags&protocol.DeliverDone != 0
+			end := pc.End // finish clears the piece
 			r.finish(pc, p)
 			if r.cfg.CaughtUp == nil {
 				p.done = p.done || over
 			} else if over {
-				p.round.delivered = true
+				p.round.delivered, p.round.end = true, end
 			}
 			continue
 		}

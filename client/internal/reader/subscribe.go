@@ -212,6 +212,9 @@ func (r *reader) subscribe() error {
 	if err := r.learnParts(ctx); err != nil {
 		return err
 	}
+	if err := r.learnSettings(ctx); err != nil {
+		return err
+	}
 	if !r.cfg.Follower { // connect to the leaders, unless any replica may serve the read
 		r.connSet.Spread(ctx, unfinished(r.parts))
 	}
@@ -364,6 +367,9 @@ func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 	}
 	if r.readsInRound(p) {
 		m.HasTo, m.To = true, protocol.End
+	}
+	if p.phase == loading && p.lastEnd == 0 {
+		p.exposedAt = wallClock()
 	}
 	if r.cfg.History {
 		m.Flags |= protocol.SubscribeHistory
