@@ -9,7 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// GroupHandler handles records of a group; see Group.Work. They are valid until it returns.
+// GroupHandler handles records of a group; see Group.Work. They are valid until it returns. With ResumeFrom, a
+// call without records stores the offset after a dead letter.
 type GroupHandler func(ctx context.Context, records []*Record) error
 
 // Work joins the group and calls handler, one call at a time, until ctx ends. A call gets the records that are
@@ -17,7 +18,7 @@ type GroupHandler func(ctx context.Context, records []*Record) error
 //
 //	nil                  commit them, in the background
 //	an error or a panic  log it, and repeat them in ever smaller calls, until the failing record is alone
-//	RetryIn(d, err)      the same, after d instead of the backoff
+//	RetryIn(d, err)      the same, but a record that is alone waits for d
 //	Dead(err)            the same, but a record that is alone becomes a dead letter
 //	Snooze, Release      repeat them later, without a failure
 //
@@ -47,6 +48,7 @@ func (g *Group) Work(ctx context.Context, handler GroupHandler) error {
 //	Group     the group's name
 //	Keys      with ResumeFrom, the key of each partition in the call
 //	From, To  for each key, the offset that must be stored before the call, and the one to store with its results
+//	Removed   a RemovedError for each range that is gone before these records; returning nil accepts the loss
 type GroupCall = group.Call
 
 // GroupCallOf returns the call that a GroupHandler's context belongs to, or the zero value for another context.

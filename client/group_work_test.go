@@ -116,9 +116,11 @@ func TestGroupWorkGetsEverythingThatWaitsInOneCall(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c, _ := loggedClient(t, 4)
 		share(t, c, 1, 1)
-		busy := make(chan struct{})
+		busy, entered := make(chan struct{}), make(chan struct{})
+		enter := sync.OnceFunc(func() { close(entered) })
 		var partitions []uint32
 		w := startGroupWork(t, joinGroup(t, c), func(_ context.Context, records []*client.Record) error {
+			enter()
 			<-busy
 			partitions = nil
 			for _, r := range records {
@@ -126,15 +128,15 @@ func TestGroupWorkGetsEverythingThatWaitsInOneCall(t *testing.T) {
 			}
 			return nil
 		})
-		testenv.Sleep(10 * time.Second)
-		sendSingly(t, c, 4, 25)
+		<-entered
+		sendSingly(t, c, 4, 10)
 		close(busy)
 		testenv.Sleep(time.Second)
 		require.NoError(t, w.stop())
-		require.Equal(t, []int{1, 100}, w.takeCalls())
+		require.Equal(t, []int{1, 40}, w.takeCalls())
 		require.Len(t, slices.Compact(partitions), 4)
-		w.requireHandled(t, 26, 25, 25, 25)
-		require.Equal(t, []uint64{26, 25, 25, 25}, committedOffsets(t, c))
+		w.requireHandled(t, 11, 10, 10, 10)
+		require.Equal(t, []uint64{11, 10, 10, 10}, committedOffsets(t, c))
 	})
 }
 
@@ -209,6 +211,80 @@ func TestGroupWorkBoundsACall(t *testing.T) {
 	})
 }
 
+func TestGroupWorkSizesItsCallsByTheHandlersSpeed(t *testing.T) {
+	for _, hold := range []time.Duration{5 * time.Minute, 0} {
+		for perRecord, most := range map[time.Duration]int{700 * time.Millisecond: 15, 20 * time.Second: 1} {
+			runSubtest(t, fmt.Sprint(perRecord, " with a hold of ", hold), func(t *testing.T) {
+				c, _ := loggedClient(t, 1)
+				share(t, c, 1, 600)
+				g := joinGroup(t, c, client.MaxHold(hold))
+				w := startGroupWork(t, g, func(_ context.Context, records []*client.Record) error {
+					time.Sleep(time.Duration(len(records)) * perRecord)
+					return nil
+				})
+				testenv.Sleep(90 * time.Second)
+				require.NoError(t, w.stop())
+				calls := w.takeCalls()
+				require.Greater(t, len(calls), 2)
+				require.Equal(t, most, slices.Max(calls[1:]))
+			})
+		}
+	}
+	runSubtest(t, "a fixed cost", func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		share(t, c, 1, 12_000)
+		w := startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+			time.Sleep(5 * time.Millisecond)
+			return nil
+		})
+		testenv.Sleep(10 * time.Second)
+		require.Equal(t, 10_000, w.takeCalls()[2])
+	})
+}
+
+func TestGroupWorkAppliesADelayToItsRecordOnly(t *testing.T) {
+	for name, verdict := range map[string]func(time.Duration, error) error{
+		"RetryIn": client.RetryIn, "Snooze": client.Snooze,
+	} {
+		runSubtest(t, name+" for one record", func(t *testing.T) {
+			c, _ := loggedClient(t, 3)
+			share(t, c, 3, 100)
+			w := startGroupWork(t, joinGroup(t, c), func(_ context.Context, records []*client.Record) error {
+				if hasRecord(records, 1, 37) {
+					return verdict(time.Hour, errDatabaseDown)
+				}
+				return nil
+			})
+			testenv.Sleep(10 * time.Second)
+			w.requireHandled(t, 100, 37, 100)
+			w.takeCalls()
+			testenv.Sleep(time.Minute)
+			require.Empty(t, w.takeCalls())
+		})
+		runSubtest(t, name+" for everything", func(t *testing.T) {
+			const partitions = 16
+			c, _ := loggedClient(t, partitions)
+			var limited atomic.Bool
+			w := startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+				if limited.Load() {
+					return verdict(time.Minute, errDatabaseDown)
+				}
+				return nil
+			})
+			share(t, c, partitions, 100)
+			testenv.Sleep(10 * time.Second)
+			w.takeCalls()
+			limited.Store(true)
+			share(t, c, partitions, 100)
+			testenv.Sleep(2 * time.Minute)
+			require.Less(t, len(w.takeCalls()), 2*partitions)
+			limited.Store(false)
+			testenv.Sleep(70 * time.Second)
+			w.requireHandled(t, slices.Repeat([]uint64{200}, partitions)...)
+		})
+	}
+}
+
 func TestGroupWorkReadsAheadDuringAFullCall(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c, _ := loggedClient(t, 1)
@@ -224,7 +300,7 @@ func TestGroupWorkReadsAheadDuringAFullCall(t *testing.T) {
 		testenv.Sleep(time.Minute)
 		w.requireHandled(t, 400)
 		calls := w.takeCalls()
-		require.Greater(t, slices.Min(calls[1:len(calls)-1]), 32, calls)
+		require.Greater(t, slices.Min(calls[2:len(calls)-1]), 32, calls)
 	})
 }
 
@@ -373,7 +449,16 @@ func TestGroupWorkContinuesAfterRemovedRecords(t *testing.T) {
 		_, err := c.TrimTopic(t.Context(), "t", 0, protocol.End, false)
 		require.NoError(t, err)
 		share(t, c, 1, 4)
-		startGroupWork(t, joinGroup(t, c), acceptRecords)
+		var accepts atomic.Bool
+		startGroupWork(t, joinGroup(t, c), func(ctx context.Context, _ []*client.Record) error {
+			if removed := client.GroupCallOf(ctx).Removed; len(removed) > 0 && !accepts.Load() {
+				return &removed[0]
+			}
+			return nil
+		})
+		testenv.Sleep(10 * time.Second)
+		require.Equal(t, []uint64{2}, committedOffsets(t, c))
+		accepts.Store(true)
 		testenv.Sleep(10 * time.Second)
 		require.Equal(t, []uint64{10}, committedOffsets(t, c))
 		require.Regexp(t, `ERROR.*records at \[2, 6\) were removed`, log.String())
@@ -483,7 +568,6 @@ func TestGroupResumesFromStoredOffsets(t *testing.T) {
 			require.Equal(t, want, got)
 		}
 		share(t, c, 2, 10)
-		require.NoError(t, c.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 10, 1: 5}))
 		w := startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
 		requireCount(0)
 		s.change(func() {

@@ -6,6 +6,10 @@ const (
 	MaxFailingError = 256 // bytes of a record's error
 )
 
+// FailingResume begins the error of a GroupFailure whose partition waits for an offset from the application's store,
+// and not for a record. The rest has the remedy.
+const FailingResume = "ResumeFrom: "
+
 // GroupFailing names the records that hold up a member's partitions, for GROUP_ACTIVITY and HEALTH. It replaces the
 // member's last list. The coordinator keeps the list in memory while the membership lasts, so the member repeats it
 // with each heartbeat, unless it is empty. An item counts only while the member owns its partition under its epoch.

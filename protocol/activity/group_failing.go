@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/display"
@@ -36,6 +37,13 @@ func LongestFailingFirst(a, b FailingRecord) int {
 // Describe says what holds up a group and what to do, as the rest of a sentence about the group or its handler.
 // others is the number of further partitions that are held up.
 func (r *FailingRecord) Describe(group string, others int) string {
+	if strings.HasPrefix(r.Error, protocol.FailingResume) { // no record is at fault, so none must be skipped
+		text := fmt.Sprintf("gets no records of %s/%d because of %q", r.Topic, r.Partition, r.Error)
+		if others > 0 {
+			text += ", and is held up in " + display.Count(others, "other partition")
+		}
+		return text
+	}
 	text := fmt.Sprintf("has failed %s on %s", display.Count(r.Attempts, "time"), r.Address())
 	if r.Error != "" {
 		text += fmt.Sprintf(" with %q", display.Clip(r.Error, 120))
@@ -45,7 +53,8 @@ func (r *FailingRecord) Describe(group string, others int) string {
 		text += ", and fails in " + display.Count(others, "other partition")
 	}
 	return text + fmt.Sprintf("; fix the handler, make it return client.Dead, or skip the record with "+
-		"millrace groups seek %s %s/%d --to %d", display.ShellWord(group), r.Topic, r.Partition, r.Offset+1)
+		"millrace groups seek %s %s/%d --to %d; with ResumeFrom, store that offset instead",
+		display.ShellWord(group), r.Topic, r.Partition, r.Offset+1)
 }
 
 // NoteFailing adds the records that hold up the group's partitions. They become its diagnosis, unless an outage is.

@@ -35,13 +35,15 @@ type claim struct {
 	quit atomic.Bool // the phase is no longer held, so the loop must end its batch
 
 	// owned by the loop
-	damage       wire.Damage
-	spareParts   []part  // for the next batch
-	trouble      trouble // used by Work
-	turn         uint64  // when Work last took from it, counted in turns
-	key          string  // names the partition to Config.Load
-	loadFailedAt int64   // when Config.Load last failed; 0 = never
-	stored       uint64  // the offset that the application's store should have; see Config.Load
+	damage     wire.Damage
+	spareParts []part  // for the next batch
+	trouble    trouble // used by Work
+	turn       uint64  // when Work last took from it, counted in turns
+	key        string  // names the partition to Config.Load
+	loading    loadTrouble
+	fromZero   bool                // Config.Load has returned 0, and Work has taken nothing since
+	removed    []wire.RemovedError // what the handler of Work has yet to accept; at most one of each kind
+	stored     uint64              // the offset that the application's store should have; see Config.Load
 
 	// guarded by the member's mu
 	phase        phase
@@ -62,6 +64,7 @@ type claim struct {
 	pendingHooks int   // hook calls for this claim that are queued or running
 	unplaced     bool  // Config.Load has not said where to start, so the partition is not read
 	loadDue      bool  // the loop must call Config.Load before it takes more
+	wouldRepeat  bool  // Config.Load has returned 0, although the group has committed records that the log still has
 	heldUp       bool  // Work takes its records late, while it may take those of other claims
 	closed       bool  // the member ended while it had the claim
 
@@ -393,6 +396,12 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 	}
 	m.mu.Lock()
 	first := c.sub == sub && !c.started
+	if first && m.cfg.Load != nil && c.lastCommit() > reply.Start {
+		c.wouldRepeat = true
+		m.unplace(c)
+		m.mu.Unlock()
+		return
+	}
 	if first {
 		c.started, c.next = true, reply.Start
 		// The start of the log is the same for every owner, but with Config.Load it replaces the group's commit.

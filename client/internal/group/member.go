@@ -72,10 +72,11 @@ type Member struct {
 	batch     *Batch // the current batch; nil = none
 	buffer    []byte // for the decompressed frames of the next batch
 	records   recordStore
-	skipped   *claim // claim whose damage was just reported to the loop; nil = none
-	skippedTo uint64 // end of that damage
-	loads     pacer  // of the calls of Config.Load
-	warned    bool   // the warning about an untouched batch was logged
+	skipped   *claim              // claim whose damage was just reported to the loop; nil = none
+	skippedTo uint64              // end of that damage
+	loads     pacer               // of the calls of Config.Load
+	beyondEnd map[string]*refusal // by key; it outlasts a claim, and has at most one entry for each partition
+	warned    bool                // the warning about an untouched batch was logged
 
 	// guarded by mu
 	mu              sync.Mutex
@@ -135,7 +136,7 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 		topics: make(map[string]memberTopic), offsetEpochs: make(map[topicPartition]uint32),
 	}
 	m.idle.L = &m.mu
-	m.loads = newPacer()
+	m.loads, m.beyondEnd = newPacer(), make(map[string]*refusal)
 	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(firstSession.Milliseconds())
 	m.life, m.end = context.WithCancel(peer.Life)
 	go m.run()

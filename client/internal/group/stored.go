@@ -11,6 +11,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,6 +20,24 @@ import (
 // batches, so the application's function never runs at the same time as its handler.
 
 var errUnknownIdentity = errors.New("the topic was deleted, or the member is not connected")
+
+// maxLoadPause limits the pause after loads that keep blocking.
+const maxLoadPause = time.Minute
+
+// loadTrouble is what failed loads have left in a claim. The zero value means none.
+type loadTrouble struct {
+	attempts int
+	due      int64 // earliest time of the next
+	backoff  wire.Backoff
+}
+
+// refusal is the error for an offset that was loaded, but from which reading would give wrong results.
+type refusal struct {
+	offset uint64
+	reason string
+}
+
+func (r *refusal) Error() string { return r.reason }
 
 // loadOffsets calls Config.Load for the claims that wait for it, until one fails. It returns the time until the next
 // attempt, or 0 if none is needed.
@@ -27,8 +47,9 @@ func (m *Member) loadOffsets(ctx context.Context) (wait time.Duration) {
 	}
 	var ids map[string]uint64
 	for _, c := range m.awaitingLoad() {
-		if now := m.now(); m.loads.due > now {
-			return time.Duration(m.loads.due - now)
+		began := m.now()
+		if due := max(m.loads.due, c.loading.due); due > began {
+			return time.Duration(due - began)
 		}
 		if ids == nil {
 			ids = make(map[string]uint64)
@@ -41,16 +62,35 @@ func (m *Member) loadOffsets(ctx context.Context) (wait time.Duration) {
 			m.loads.succeed()
 			continue
 		}
-		queue.VisibleLog(m.peer).Warn("millrace: the group's stored offset was not loaded, and its partition waits",
-			"group", m.cfg.Group, "partition", c.name(), "err", err)
-		c.loadFailedAt = m.now()
-		m.loads.fail(c.loadFailedAt)
-		return time.Duration(m.loads.due - c.loadFailedAt)
+		m.failLoad(c, time.Duration(m.now()-began), err)
+		return minCallPause // the other partitions get a turn
 	}
 	return 0
 }
 
-// awaitingLoad lists the claims whose offsets must be loaded. One that keeps failing comes last, so it stops no other.
+// failLoad reports that a claim waits for its offset, and delays its next load. All partitions wait during a load, so
+// the pause grows with the time that this one took.
+func (m *Member) failLoad(c *claim, took time.Duration, cause error) {
+	t, now, offset := &c.loading, m.now(), c.stored
+	if r, refused := errors.AsType[*refusal](cause); refused {
+		offset = r.offset
+	} else {
+		m.loads.fail(now)
+	}
+	if t.attempts == 0 {
+		t.backoff = wire.NewBackoff(minRecordPause, maxRecordPause)
+	}
+	t.attempts++
+	t.due = now + int64(max(t.backoff.Next(), min(took*time.Duration(t.attempts), maxLoadPause)))
+	m.mu.Lock()
+	c.heldUp = true
+	m.mu.Unlock()
+	queue.VisibleLog(m.peer).Error("millrace: the group has no usable stored offset, and the partition waits",
+		"group", m.cfg.Group, "partition", c.name(), "attempts", t.attempts, "err", cause)
+	m.noteHoldUp(c, offset, t.attempts, fmt.Errorf("%s%w", protocol.FailingResume, cause))
+}
+
+// awaitingLoad lists the claims whose offsets must be loaded, in the order in which they are due.
 func (m *Member) awaitingLoad() (list []*claim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -59,7 +99,7 @@ func (m *Member) awaitingLoad() (list []*claim) {
 			list = append(list, c)
 		}
 	}
-	slices.SortStableFunc(list, func(a, b *claim) int { return cmp.Compare(a.loadFailedAt, b.loadFailedAt) })
+	slices.SortStableFunc(list, func(a, b *claim) int { return cmp.Compare(a.loading.due, b.loading.due) })
 	return list
 }
 
@@ -74,7 +114,7 @@ func (m *Member) loadOffset(ctx context.Context, c *claim, ids map[string]uint64
 		if err != nil {
 			return err
 		}
-		c.key = fmt.Sprintf("%s/%s/%d/%x", m.cfg.Group, c.topic, c.partition, id)
+		c.key = fmt.Sprintf("%s/%s/%d/%016x", m.cfg.Group, c.topic, c.partition, id)
 	}
 	var offset uint64
 	load := func(ctx context.Context, c *claim) (err error) {
@@ -91,12 +131,61 @@ func (m *Member) loadOffset(ctx context.Context, c *claim, ids map[string]uint64
 	if offset > math.MaxInt64 {
 		return fmt.Errorf("%d is not an offset; return 0 if none is stored", int64(offset))
 	}
+	if r := m.refusalOf(c); r != nil && r.offset == offset {
+		return r
+	}
+	delete(m.beyondEnd, c.key)
+	if c.loading.attempts > 0 {
+		m.noteHoldUp(c, offset, c.loading.attempts, nil)
+		c.loading = loadTrouble{}
+	}
 	if m.place(c, offset) {
-		c.stored, c.damage = offset, wire.Damage{}
+		c.stored, c.fromZero = offset, offset == 0
+		c.damage, c.removed = wire.Damage{}, nil
 		m.endTrouble(c)
 		m.send()
 	}
 	return nil
+}
+
+// refusalOf returns the stored offset that a claim must not start from, or nil.
+func (m *Member) refusalOf(c *claim) *refusal {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !c.wouldRepeat {
+		return m.beyondEnd[c.key]
+	}
+	return &refusal{reason: fmt.Sprintf("0 is stored, but the group has committed %d; store the right offset "+
+		"under the key %s, or handle all records again with millrace groups seek %s %s --to start",
+		c.lastCommit(), c.key, display.ShellWord(m.cfg.Group), c.name())}
+}
+
+// refuseBeyondEnd holds up a claim whose stored offset is beyond the end of its log. New records reuse the offsets in
+// between, so that offset stays wrong when the end has passed it.
+func (m *Member) refuseBeyondEnd(c *claim, end uint64) {
+	reason := fmt.Sprintf("the stored offset %d was beyond the end of a log that has lost records; "+
+		"store the offset of the first lost record, at most %d, under the key %s", c.stored, end, c.key)
+	m.beyondEnd[c.key] = &refusal{offset: c.stored, reason: reason}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c.wants, c.highest = false, min(c.highest, end) // the broker has refused to commit the stored offset
+	m.unplace(c)
+}
+
+// unplace stops reading a claim until an offset is loaded and accepted. The caller holds mu, and the loop has no batch
+// of it.
+func (m *Member) unplace(c *claim) {
+	m.rewind(c, c.next)
+	c.unplaced, c.loadDue = true, true
+	concurrent.Wake(m.available)
+}
+
+// lastCommit returns the offset that the group has committed or is about to commit, or 0. The caller holds mu.
+func (c *claim) lastCommit() uint64 {
+	if c.wants {
+		return c.want
+	}
+	return c.highest
 }
 
 // identify returns the id of the topic that has the name now.
@@ -126,12 +215,12 @@ func (m *Member) place(c *claim, offset uint64) (moved bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	moved = c.phase == held && (c.unplaced || offset != c.stored)
-	c.unplaced, c.loadDue = false, false
+	c.unplaced, c.loadDue, c.wouldRepeat = false, false, false
 	if !moved {
 		return false
 	}
 	m.rewind(c, offset)
-	// Offset 0 may have been removed long ago, which is no loss. handleSubscribed commits the start instead.
+	// Offset 0 stands for the start of the log, which handleSubscribed checks and commits.
 	c.started, c.from, c.retryAt = offset > 0, protocol.Start, 0
 	if c.started {
 		m.enqueue(c, offset, nil)

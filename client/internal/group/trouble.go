@@ -42,10 +42,10 @@ func (p *pacer) succeed() {
 
 // trouble is what failed calls have left in a claim. The zero value means none.
 type trouble struct {
-	suspects  int   // how many of the next records were in the last failed call
-	limit     int   // the most records in the next call, while there are suspects
-	due       int64 // earliest time of the next call
-	postponed bool  // the handler has snoozed or released the last call
+	suspects int    // how many of the next records were in the last failed call
+	limit    int    // the most records in the next call, while there are suspects
+	due      int64  // earliest time of the next call
+	lettered uint64 // one past the record whose dead letter is durable, while the stored offset is before it; 0 = none
 
 	// The record that holds up the claim, if attempts is not 0.
 	offset   uint64
@@ -55,6 +55,9 @@ type trouble struct {
 
 // isolated reports whether the claim has calls of its own.
 func (t *trouble) isolated() bool { return t.suspects > 0 }
+
+// hasLetter reports whether the record at offset is a dead letter already.
+func (t *trouble) hasLetter(offset uint64) bool { return t.lettered == offset+1 }
 
 // attemptsAt returns how often the record at offset has failed alone.
 func (t *trouble) attemptsAt(offset uint64) int {
@@ -76,6 +79,7 @@ func (w *worker) pacerOf(c *claim) *pacer {
 func (w *worker) succeed() {
 	w.shared.succeed()
 	w.retries.succeed()
+	w.patience = 0
 	for _, s := range w.shares {
 		s.batch.claim.stored = s.batch.End()
 		w.pass(s)
@@ -85,7 +89,7 @@ func (w *worker) succeed() {
 // pass marks the records of a share as handled.
 func (w *worker) pass(s share) {
 	c := s.batch.claim
-	s.batch.handled = s.batch.End()
+	s.batch.handled, c.removed = s.batch.End(), nil
 	suspects := max(c.trouble.suspects-s.records, 0)
 	limit := min(c.trouble.limit, suspects)
 	w.m.endTrouble(c)
@@ -106,37 +110,63 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 	m, c := w.m, w.shares[0].batch.claim
 	w.doubtOffsets()
 	verb, delay, chosen := queue.VerdictOf(err)
-	if queue.IsPostponed(err) {
-		w.postpone(delay)
-		return
-	}
-	alone, dead := w.records == 1, verb == protocol.SettleDead
+	alone := w.records == 1
+	dead := verb == protocol.SettleDead
 	if dead && !alone { // the handler works, so the search for the record needs no pause
 		w.narrow()
 		return
 	}
-	if dead {
+	if dead && !c.trouble.hasLetter(first.Offset) {
 		refusal := m.storeDeadLetter(ctx, c, first, c.trouble.attemptsAt(first.Offset)+1, err)
 		if refusal == nil {
-			queue.VisibleLog(m.peer).Warn("millrace: the group's handler made a record a dead letter",
-				"group", m.cfg.Group, "partition", c.name(), "offset", first.Offset, "err", err)
-			w.pass(w.shares[0])
+			w.passLetter(ctx, first, err)
 			return
 		}
 		err = fmt.Errorf("%w; its dead letter was not stored: %w", err, refusal)
 	}
 	w.pacerOf(c).fail(m.now())
+	if !alone && c.trouble.isolated() {
+		w.slowRetries(delay)
+	}
 	w.narrow()
-	if alone {
+	switch {
+	case queue.IsPostponed(err) && alone:
+		w.delay(max(delay, untouchedPause))
+	case queue.IsPostponed(err):
+		w.delay(minCallPause)
+	case alone:
 		w.holdUp(c, first.Offset, err)
-	} else {
+		if chosen && !dead {
+			w.delay(delay)
+		}
+	default:
 		queue.VisibleLog(m.peer).Warn("millrace: the group's handler failed; its records come again in smaller calls",
 			"group", m.cfg.Group, "records", w.records, "partitions", len(w.shares), "err", err)
 		w.delay(minCallPause)
 	}
-	if chosen && !dead {
-		w.delay(delay)
+}
+
+// passLetter passes the only record of the call, whose dead letter is durable. A stored offset must pass it first, or
+// the next owner would handle the record, and a redrive would repeat it. That call follows at once, so that neither a
+// stop nor a rebalance comes between.
+func (w *worker) passLetter(ctx context.Context, r *wire.Record, cause error) {
+	m, c := w.m, w.shares[0].batch.claim
+	queue.VisibleLog(m.peer).Warn("millrace: the group's handler made a record a dead letter",
+		"group", m.cfg.Group, "partition", c.name(), "offset", r.Offset, "err", cause)
+	if m.cfg.Load == nil {
+		w.pass(w.shares[0])
+		return
 	}
+	c.trouble.lettered = r.Offset + 1
+	w.run(ctx, *r)
+}
+
+// slowRetries handles the delay that a handler has asked for in a call of several suspects. It may be meant for one of
+// them, so the others must not wait for it. But the longer no call succeeds, the likelier it is meant for all, as with
+// a rate limit. So the pause between such calls doubles until it reaches the delay.
+func (w *worker) slowRetries(delay time.Duration) {
+	w.patience = min(max(2*w.patience, minCallPause), delay)
+	w.retries.due = max(w.retries.due, w.m.now()+int64(w.patience))
 }
 
 // narrow makes the records of the call the suspects of their claims.
@@ -158,22 +188,6 @@ func (w *worker) delay(d time.Duration) {
 	}
 }
 
-// postpone repeats the call after d. Only a call that is postponed again is split: the handler may then be waiting
-// because of one record, which must not stop the other partitions.
-func (w *worker) postpone(d time.Duration) {
-	again := false
-	for _, s := range w.shares {
-		t := &s.batch.claim.trouble
-		again = again || t.postponed
-		t.postponed = true
-	}
-	if again {
-		w.pacerOf(w.shares[0].batch.claim).fail(w.m.now())
-		w.narrow()
-	}
-	w.delay(max(d, untouchedPause))
-}
-
 // holdUp reports that a claim cannot get past offset, and delays its next attempt.
 func (w *worker) holdUp(c *claim, offset uint64, cause error) {
 	m, t := w.m, &c.trouble
@@ -184,6 +198,7 @@ func (w *worker) holdUp(c *claim, offset uint64, cause error) {
 	t.due = m.now() + int64(t.backoff.Next())
 	m.mu.Lock()
 	c.heldUp = true
+	c.loadDue = m.cfg.Load != nil // an operator skips the record by storing a later offset
 	m.mu.Unlock()
 	queue.VisibleLog(m.peer).Error("millrace: a record holds up its partition, and is tried again",
 		"group", m.cfg.Group, "partition", c.name(), "offset", offset, "attempts", t.attempts, "err", cause)
@@ -196,9 +211,13 @@ func (w *worker) handleFault(c *claim, fault error) {
 	m := w.m
 	damage, damaged := errors.AsType[*wire.CorruptError](fault)
 	if !damaged {
-		queue.VisibleLog(m.peer).Error("millrace: records are gone, and the group continues without them",
-			"group", m.cfg.Group, "err", fault)
 		m.endTrouble(c)
+		removed, _ := errors.AsType[*wire.RemovedError](fault) // there is no third kind of fault
+		if beyondEnd := m.cfg.Load != nil && removed.Lost && c.stored > removed.From; beyondEnd {
+			m.refuseBeyondEnd(c, removed.From)
+		} else {
+			w.noteRemoved(c, removed)
+		}
 		return
 	}
 	w.holdUp(c, damage.From, fault)
@@ -207,6 +226,19 @@ func (w *worker) handleFault(c *claim, fault error) {
 	defer m.mu.Unlock()
 	m.rewind(c, damage.From)
 	c.retryAt = c.trouble.due
+}
+
+// noteRemoved keeps a range of removed records for the claim's calls, until one of them succeeds.
+func (w *worker) noteRemoved(c *claim, r *wire.RemovedError) {
+	queue.VisibleLog(w.m.peer).Error("millrace: records are gone, and the handler's next call continues after them",
+		"group", w.m.cfg.Group, "err", r)
+	for i := range c.removed {
+		if known := &c.removed[i]; known.Lost == r.Lost {
+			known.From, known.To = min(known.From, r.From), max(known.To, r.To)
+			return
+		}
+	}
+	c.removed = append(c.removed, *r)
 }
 
 // doubtOffsets makes the claims of a failed call load their offsets again. The handler's transaction may have committed

@@ -61,7 +61,7 @@ func TestGroupMaxHoldDetectsStuckLoop(t *testing.T) {
 func TestGroupMaxHoldCountsEachRecordAsProgress(t *testing.T) {
 	m := idler(time.Second)
 	frame := clienttest.Stored(0, "a", "b", "c")
-	b := &Batch{claim: m.order[0], data: frame}
+	b := &Batch{claim: m.order[0], parts: []part{{data: frame}}}
 	b.end.Store(3)
 	for range b.Records() {
 		break

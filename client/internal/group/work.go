@@ -21,8 +21,10 @@ import (
 const (
 	maxCallRecords   = 10_000
 	maxCallBytes     = 4 << 20 // after decompression; a call ends with the record that reaches it
-	firstCallRecords = 500     // until the handler's speed is known
+	firstCallRecords = 2       // until the handler's speed is known
+	maxCallGrowth    = 128     // a few records may be cheaper than the rest
 	callsPerHold     = 5       // a call should take at most this fraction of Config.Hold
+	callsPerDrain    = 3       // and of drainTimeout
 
 	// drainTimeout is how long the running call keeps its context after a stop.
 	drainTimeout = 30 * time.Second
@@ -38,6 +40,7 @@ type Call struct {
 	Group    string
 	Keys     []string
 	From, To []uint64
+	Removed  []wire.RemovedError
 }
 
 type callKey struct{}
@@ -62,10 +65,11 @@ type worker struct {
 	handler Handler
 	base    context.Context // parent of the handlers' contexts
 
-	maxRecords int   // of a call, for the speed of the handler
-	shared     pacer // of the calls of claims without trouble
-	retries    pacer // of the other calls
-	retryFirst bool  // the two kinds take turns
+	maxRecords int           // of a call, for the speed of the handler
+	shared     pacer         // of the calls of claims without trouble
+	retries    pacer         // of the other calls
+	patience   time.Duration // see slowRetries
+	retryFirst bool          // the two kinds take turns
 	turns      uint64
 	ready      []*claim // those with something to take, the longest unserved first
 
@@ -190,6 +194,12 @@ func (w *worker) takeFrom(c *claim) error {
 	if b == nil {
 		return nil
 	}
+	if c.fromZero && b.first > 0 {
+		w.noteRemoved(c, &wire.RemovedError{
+			Topic: c.topic, Partition: c.partition, To: b.first, Err: protocol.OffsetOutOfRange,
+		})
+	}
+	c.fromZero = false
 	if err := m.gather(b, maxCallBytes-w.bytes); err != nil {
 		m.free(b)
 		return err
@@ -220,7 +230,7 @@ func (w *worker) decode(b *Batch, limit int) (damage error) {
 	c, store := b.claim, &w.m.records
 	first, whole := b.first, b.End()
 	end := whole
-	n, bytes := w.records, w.bytes
+	n, bytes, buffered := w.records, w.bytes, len(w.buffer)
 frames:
 	for f := range b.frames {
 		base, frameEnd := f.Span()
@@ -253,6 +263,9 @@ frames:
 			break
 		}
 	}
+	if n == w.records { // no call may follow, whose end would empty the buffer
+		w.buffer, bytes = w.buffer[:buffered], w.bytes
+	}
 	w.records, w.bytes = n, bytes
 	b.spare = whole - end
 	b.end.Store(end)
@@ -273,22 +286,29 @@ func (w *worker) decompressed(f protocol.Frame) protocol.Frame {
 	return longer[start:]
 }
 
-// call runs the handler, and decides what becomes of the records.
+// call makes the current call, unless one of its claims is being given up.
 func (w *worker) call() {
-	m := w.m
 	ctx, cancel := context.WithCancelCause(w.describeCall())
 	defer cancel(nil)
-	if !w.watch(cancel) {
-		return
+	if w.watch(cancel) {
+		w.run(ctx, *w.m.records.places[0])
 	}
+}
+
+// run runs the handler, and decides what becomes of the records. first is a copy, because the handler may change them.
+func (w *worker) run(ctx context.Context, first wire.Record) {
+	m := w.m
 	records := m.records.places[:w.records]
-	first := *records[0] // the handler may change it
+	if w.shares[0].batch.claim.trouble.hasLetter(first.Offset) {
+		records = nil // the handler only stores the offset
+	}
 	began := m.now()
+	m.noteStep()
 	m.busy.Store(true) // checkStuck times the handler from here
 	err := queue.Call(ctx, w.handler, records)
 	switch {
 	case err == nil:
-		w.adaptSize(time.Duration(m.now() - began))
+		w.adaptSize(len(records), time.Duration(m.now()-began))
 		w.succeed()
 	case ctx.Err() == nil:
 		w.fail(ctx, &first, err)
@@ -302,14 +322,19 @@ func (w *worker) call() {
 
 // describeCall returns the context that CallOf reads.
 func (w *worker) describeCall() context.Context {
-	cfg := w.m.cfg
-	if cfg.Load == nil {
-		return w.base
+	call := Call{Group: w.m.cfg.Group}
+	for _, s := range w.shares {
+		call.Removed = append(call.Removed, s.batch.claim.removed...)
 	}
-	n := len(w.shares)
-	call := Call{Group: cfg.Group, Keys: make([]string, n), From: make([]uint64, n), To: make([]uint64, n)}
-	for i, s := range w.shares {
-		call.Keys[i], call.From[i], call.To[i] = s.batch.claim.key, s.batch.claim.stored, s.batch.End()
+	if w.m.cfg.Load != nil {
+		n := len(w.shares)
+		call.Keys, call.From, call.To = make([]string, n), make([]uint64, n), make([]uint64, n)
+		for i, s := range w.shares {
+			call.Keys[i], call.From[i], call.To[i] = s.batch.claim.key, s.batch.claim.stored, s.batch.End()
+		}
+	}
+	if call.Keys == nil && call.Removed == nil {
+		return w.base
 	}
 	return context.WithValue(w.base, callKey{}, call)
 }
@@ -322,18 +347,20 @@ func (w *worker) watch(cancel context.CancelCauseFunc) bool {
 	return w.m.err == nil && !slices.ContainsFunc(w.shares, func(s share) bool { return !s.batch.Held() })
 }
 
-// adaptSize sizes later calls by the time that this one took, so that a handler that is slow for each record does not
-// exceed Config.Hold when it falls behind.
-func (w *worker) adaptSize(took time.Duration) {
-	target := w.m.cfg.Hold / callsPerHold
-	fitting := maxCallRecords
-	if target > 0 && took > 0 {
-		fitting = int(min(float64(w.records)*float64(target)/float64(took), maxCallRecords))
+// adaptSize sizes later calls by the time that one took, so that a handler that is slow for each record exceeds
+// neither Config.Hold nor drainTimeout when it falls behind. If the time is mostly overhead, each larger call corrects
+// the estimate.
+func (w *worker) adaptSize(records int, took time.Duration) {
+	if records == 0 {
+		return
 	}
-	if took <= target { // the time of a small call may be mostly overhead
-		fitting = max(fitting, w.maxRecords)
+	target := drainTimeout / callsPerDrain
+	if hold := w.m.cfg.Hold; hold > 0 {
+		target = min(target, hold/callsPerHold)
 	}
-	w.maxRecords = max(fitting, 1)
+	fitting := math.Ceil(float64(records) * float64(target) / float64(max(took, 1)))
+	trusted := max(w.maxRecords, records*maxCallGrowth)
+	w.maxRecords = max(int(min(fitting, float64(trusted), maxCallRecords)), 1)
 }
 
 // endCall commits what was handled of the call, and leaves the other records to their claims.
@@ -362,13 +389,16 @@ func (m *Member) settle(b *Batch) {
 	c, end := b.claim, b.End()
 	m.mu.Lock()
 	done := min(max(b.first, b.handled, c.explicit), end)
-	if b.handled > b.first {
+	// Offsets without records pass without a call. Their commit must not hide removed records from the next owner's
+	// handler, or look like work whose stored offset is missing.
+	nothingStored := m.cfg.Load != nil && c.stored == 0
+	if b.handled > b.first && len(c.removed) == 0 && !nothingStored {
 		m.autoCommit(c, done)
 	}
 	if done < end+b.spare && c.phase == held {
 		c.rest = b.remainder(done)
 	}
-	c.heldUp = c.trouble.isolated() || c.trouble.postponed
+	c.heldUp = c.trouble.isolated()
 	m.mu.Unlock()
 	m.free(b)
 }

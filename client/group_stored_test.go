@@ -1,0 +1,224 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/client/raw"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/test/testenv"
+)
+
+func newOffsetStore() *offsetStore { return &offsetStore{next: map[string]uint64{}} }
+
+func (s *offsetStore) set(key string, offset uint64) { s.change(func() { s.next[key] = offset }) }
+
+// requireCount checks the count once the member has had time for several retries.
+func (s *offsetStore) requireCount(t *testing.T, want int) {
+	t.Helper()
+	testenv.Sleep(20 * time.Second)
+	s.change(func() { require.Equal(t, want, s.count) })
+}
+
+func storedKey(t *testing.T, c *client.Client) string {
+	var info protocol.TopicInfo
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpTopicDescribe, "t", nil, &info))
+	return fmt.Sprintf("g/t/0/%016x", info.ID)
+}
+
+func groupDiagnosis(t *testing.T, c *client.Client) string {
+	var a activity.GroupActivity
+	require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpGroupActivity, "g", nil, &a))
+	return a.Diagnosis
+}
+
+func seekToStart(t *testing.T, c *client.Client) {
+	_, err := c.SeekGroup(t.Context(), "g", "t", []protocol.OffsetsItem{{Position: protocol.Start}}, false)
+	require.NoError(t, err)
+}
+
+func TestStoredOffsetPassesADeadLetter(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		share(t, c, 1, 3)
+		s := newOffsetStore()
+		var refusesEmpty atomic.Bool
+		refusesEmpty.Store(true)
+		var deaths atomic.Int32
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		w := startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			switch {
+			case hasRecord(records, 0, 2):
+				deaths.Add(1)
+				return client.Dead(errDatabaseDown)
+			case len(records) == 0 && refusesEmpty.Load():
+				return errDatabaseDown
+			}
+			return s.add(ctx, records)
+		})
+		s.requireCount(t, 2)
+		require.Equal(t, []uint64{2}, committedOffsets(t, c))
+		require.EqualValues(t, 1, deaths.Load())
+		refusesEmpty.Store(false)
+		s.requireCount(t, 2)
+		require.Equal(t, []uint64{3}, committedOffsets(t, c))
+		require.NoError(t, w.stop())
+
+		startGroupWork(t, g, s.add)
+		s.requireCount(t, 2)
+		_, err := g.Redrive(t.Context(), client.RedriveOptions{})
+		require.NoError(t, err)
+		s.requireCount(t, 3)
+	})
+}
+
+func TestStoredOffsetBeyondTheEndHoldsUpItsPartition(t *testing.T) {
+	for _, end := range []int{0, 4} {
+		runSubtest(t, fmt.Sprint("the end is ", end), func(t *testing.T) {
+			c, _ := loggedClient(t, 1)
+			share(t, c, 1, end)
+			s, key := newOffsetStore(), storedKey(t, c)
+			s.set(key, 10)
+			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
+			s.requireCount(t, 0)
+			share(t, c, 1, 20)
+			s.requireCount(t, 0)
+			if end > 0 {
+				seekToStart(t, c) // the member gets the partition again
+				s.requireCount(t, 0)
+			}
+			require.Contains(t, groupDiagnosis(t, c), fmt.Sprintf("at most %d, under the key %s", end, key))
+			require.NotContains(t, groupDiagnosis(t, c), "skip")
+			s.set(key, uint64(end))
+			s.requireCount(t, 20)
+			require.NotContains(t, groupDiagnosis(t, c), key)
+		})
+	}
+}
+
+func TestMissingStoredOffsetHoldsUpAPartitionWithACommit(t *testing.T) {
+	for remedy, want := range map[string]int{"store": 4, "seek": 10} {
+		runSubtest(t, remedy, func(t *testing.T) {
+			c, _ := loggedClient(t, 1)
+			share(t, c, 1, 5)
+			_, err := c.TrimTopic(t.Context(), "t", 0, protocol.End, false)
+			require.NoError(t, err)
+			share(t, c, 1, 10)
+			require.NoError(t, c.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 11}))
+			s, key := newOffsetStore(), storedKey(t, c)
+			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
+			s.requireCount(t, 0)
+			require.Equal(t, []uint64{11}, committedOffsets(t, c))
+			require.Regexp(t, "committed 11.*"+key+".*groups seek g t/0 --to start", groupDiagnosis(t, c))
+			if remedy == "seek" {
+				seekToStart(t, c)
+			} else {
+				s.set(key, 11)
+			}
+			s.requireCount(t, want)
+		})
+	}
+}
+
+func TestHandlerLearnsOfRecordsRemovedBeforeAnyOffsetWasStored(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, log := loggedClient(t, 1)
+		share(t, c, 1, 5)
+		_, err := c.TrimTopic(t.Context(), "t", 0, protocol.End, false)
+		require.NoError(t, err)
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		idle := startGroupWork(t, g, s.add)
+		s.requireCount(t, 0)
+		require.NoError(t, idle.stop()) // it has committed the start, which must not hold up the next member
+
+		share(t, c, 1, 10)
+		var ranges [][2]uint64
+		w := startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			for _, r := range client.GroupCallOf(ctx).Removed {
+				ranges = append(ranges, [2]uint64{r.From, r.To})
+			}
+			return s.add(ctx, records)
+		})
+		s.requireCount(t, 10)
+		require.NoError(t, w.stop())
+		require.Equal(t, [][2]uint64{{0, 5}}, ranges)
+		require.Regexp(t, `ERROR.*records at \[0, 5\) were removed`, log.String())
+	})
+}
+
+func TestBlockedLoadIsNamedAndLeavesTimeForOtherPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 2)
+		var blocked atomic.Int32
+		load := func(ctx context.Context, _ string, partition uint32, _ string) (uint64, error) {
+			if partition == 0 {
+				return 0, nil
+			}
+			blocked.Add(1)
+			<-ctx.Done()
+			return 0, errors.New("the row is locked")
+		}
+		share(t, c, 2, 3)
+		w := startGroupWork(t, joinGroup(t, c, client.ResumeFrom(load)), acceptRecords)
+		testenv.Sleep(2 * time.Minute)
+		w.requireHandled(t, 3, 0)
+		require.LessOrEqual(t, blocked.Load(), int32(5))
+		require.Contains(t, groupDiagnosis(t, c), `no records of t/1 because of "ResumeFrom: the row is locked"`)
+	})
+}
+
+func TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition(t *testing.T) {
+	runSubtest(t, "failing", func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		share(t, c, 1, 5)
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			if hasRecord(records, 0, 2) {
+				return errDatabaseDown
+			}
+			return s.add(ctx, records)
+		})
+		s.requireCount(t, 2)
+		require.Contains(t, groupDiagnosis(t, c), "--to 3; with ResumeFrom, store that offset instead")
+		s.set(storedKey(t, c), 3)
+		s.requireCount(t, 4)
+	})
+	runSubtest(t, "damaged", func(t *testing.T) {
+		s := listenScript(t)
+		_, c := dial(t, s)
+		var stored atomic.Uint64
+		stored.Store(1)
+		load := func(_ context.Context, _ string, _ uint32, key string) (uint64, error) {
+			if key != "g/t/0/0000000000000000" {
+				t.Errorf("the key is %s", key)
+			}
+			return stored.Load(), nil
+		}
+		startGroupWork(t, joinGroup(t, c, client.ResumeFrom(load)), acceptRecords)
+		conn := newTeller(t, s.Greet())
+		conn.until("join ")
+		conn.tell(&protocol.GroupPush{})
+		conn.tell(assigned(start(0, 1, 1)))
+		bad := clienttest.Stored(1, "a", "b")
+		bad[len(bad)-40] ^= 1
+		for range 2 { // the first damage may have happened in transit
+			conn.until("subscribe t/0:1 1")
+			stored.Store(3)
+			conn.Deliver(conn.subs["t/0"], 1, 4, bad, clienttest.Stored(3, "c"))
+		}
+		conn.until("commit t/0:1@3")
+		conn.Drop()
+		s.Stop()
+	})
+}
