@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/tracing"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -132,6 +133,11 @@ func TestErrorTypeTellsACancellationFromAClosedProducer(t *testing.T) {
 	})
 }
 
+func TestAGroupsCallWithoutRecordsReachesItsHandler(t *testing.T) {
+	refuse := func(context.Context, []*client.Record) error { return protocol.Denied }
+	require.ErrorIs(t, tracing.Tracer{}.HandleGroup(refuse)(t.Context(), nil), protocol.Denied)
+}
+
 func TestGroupsAndQueuesHaveProcessSpansAndMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const messages = 200
@@ -146,26 +152,26 @@ func TestGroupsAndQueuesHaveProcessSpansAndMetrics(t *testing.T) {
 		defer stop()
 		var calls []int
 		require.NoError(t, g.Work(ctx, func(_ context.Context, records []*client.Record) error {
-			if calls = append(calls, len(records)); len(calls) == 1 {
+			if calls = append(calls, len(records)); len(calls) == 2 { // the first call is small
 				return &protocol.Error{Code: protocol.Denied}
 			}
 			return nil
 		}))
-		require.Equal(t, messages, calls[0])
+		require.Equal(t, messages, calls[0]+calls[1])
 
 		spans := named(s.spans, "process usage")
 		require.Len(t, spans, len(calls))
-		require.Equal(t, codes.Error, spans[0].Status().Code)
-		require.Equal(t, "totals", attributesOf(spans[0])["messaging.consumer.group.name"])
-		require.EqualValues(t, messages, attributesOf(spans[0])["messaging.batch.message_count"])
-		require.Len(t, spans[0].Links(), 128)
-		require.Zero(t, spans[0].DroppedLinks())
+		require.Equal(t, codes.Error, spans[1].Status().Code)
+		require.Equal(t, "totals", attributesOf(spans[1])["messaging.consumer.group.name"])
+		require.EqualValues(t, calls[1], attributesOf(spans[1])["messaging.batch.message_count"])
+		require.Len(t, spans[1].Links(), 128)
+		require.Zero(t, spans[1].DroppedLinks())
 		first := named(s.spans, "send usage")[0]
 		require.Equal(t, first.SpanContext().SpanID(), spans[0].Links()[0].SpanContext.SpanID())
 
 		const group = "consumer.group.name=totals destination.name=usage operation.name=process system=millrace"
 		_, values := s.series(t, "messaging.client.consumed.messages")
-		require.Equal(t, map[string]int{group: messages, "error.type=DENIED " + group: messages}, values)
+		require.Equal(t, map[string]int{group: messages, "error.type=DENIED " + group: calls[1]}, values)
 		unit, values := s.series(t, "messaging.process.duration")
 		require.Equal(t, "s", unit)
 		require.Equal(t, map[string]int{group: len(calls) - 1, "error.type=DENIED " + group: 1}, values)
