@@ -36,9 +36,15 @@ func TestManualExactTotals(t *testing.T) {
 	m.query(m.block("sql totals"))
 	m.shell("millrace topics create usage -p 4")
 
-	first := m.start(nil, m.program)
+	late := m.start(nil, m.program, "freezes")
 	m.publish()
-	m.awaitTotals("at the start")
+	m.awaitLog(late, "freezing")
+	first := m.start(nil, m.program)
+	m.awaitTotals("while the former owner is frozen before its transaction")
+	late.Signal(t, syscall.SIGCONT)
+	m.awaitLog(late, "after the freeze")
+	require.Contains(t, late.Stderr.String(), "after the freeze: the stored offsets have changed")
+	late.Stop(t)
 
 	second := m.start(nil, m.program)
 	for range 5 {
@@ -75,18 +81,35 @@ func TestManualExactTotals(t *testing.T) {
 	m.publish()
 	m.awaitTotals("in a topic that was created again")
 
+	const sumOfOffsets = "SELECT sum(next) FROM offsets"
+	afterLetters := m.query(fmt.Sprint("SELECT sum(next) + ", tenants, " FROM offsets"))
+	m.publishUnits("one")
+	system.Await(m, "offsets after the dead letters", func() bool { return m.query(sumOfOffsets) == afterLetters })
 	for _, member := range []*system.Process{first, second} {
 		member.Signal(t, syscall.SIGTERM)
 		require.Zero(t, member.Wait(t), "%s", &member.Stderr)
 	}
-	defer m.start(nil, m.program).Stop(t)
+	defer m.start(nil, m.program, "fixed").Stop(t)
 	m.publish()
-	m.awaitTotals("after a restart")
+	m.awaitTotals("after a restart with a fixed handler")
+
+	m.shell("millrace dlq redrive usage --group totals --yes")
+	m.rounds++
+	m.awaitTotals("after a redrive")
 }
 
 func (m *metering) publish() {
 	m.rounds++
-	m.shell(fmt.Sprintf("seq %d | sed 's/.*/tenant-&:1/' | millrace produce usage - --split-key : -q", tenants))
+	m.publishUnits("1")
+}
+
+func (m *metering) publishUnits(units string) {
+	const script = "seq %d | sed 's/.*/tenant-&:%s/' | millrace produce usage - --split-key : -q"
+	m.shell(fmt.Sprintf(script, tenants, units))
+}
+
+func (m *metering) awaitLog(member *system.Process, text string) {
+	system.Await(m, text, func() bool { return strings.Contains(member.Stderr.String(), text) })
 }
 
 func (m *metering) awaitTotals(when string) {
