@@ -74,6 +74,7 @@ func TestManualExactTotals(t *testing.T) {
 	m.awaitTotals("after a crash of the database")
 
 	m.query("TRUNCATE offsets, totals; INSERT INTO totals TABLE old_totals; INSERT INTO offsets TABLE old_offsets")
+	m.shell("for p in 4 5; do millrace groups seek totals usage/$p --to start --yes; done") // they have lost their rows
 	m.publish()
 	m.awaitTotals("after a restore of the database")
 
