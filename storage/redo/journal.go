@@ -19,6 +19,8 @@ const (
 	maxPending = 4 << 20
 	// growStep is the unit in which a file grows, in bytes, so that most flushes change no metadata.
 	growStep = 128 << 10
+	// eraseStep is how many bytes of zeros an erasure writes between two flushes.
+	eraseStep = 1 << 20
 )
 
 var zeros [growStep]byte
@@ -126,7 +128,11 @@ func openFile(fsys vfs.FS, name string, table *ends.Table) (*file, error) {
 		return nil, err
 	}
 	f := &file{File: h, end: firstBatch, flushed: firstBatch}
-	if f.header, _, err = readHeader(h); err == nil && table != nil {
+	f.dirty, err = h.Size() // a reused file still has its released records
+	if err == nil {
+		f.header, _, err = readHeader(h)
+	}
+	if err == nil && table != nil {
 		f.slot, err = table.Slot(name)
 	}
 	if err != nil {
@@ -338,14 +344,38 @@ func (j *Journal) Release(g Generation) error {
 
 	// A message that was removed from its log must not stay here. The file's next generation overwrites or erases the
 	// records of this one, so a busy journal writes few zeros. Nothing else writes the file before the next Rotate.
-	for pos := end; pos < dirty; pos += growStep {
-		if _, err := f.WriteAt(zeros[:min(growStep, dirty-pos)], pos); err != nil {
-			return fmt.Errorf("erase old records: %w", err)
-		}
+	if err := j.erase(f, end, dirty); err != nil {
+		return fmt.Errorf("erase old records: %w", err)
 	}
 	j.writeMu.Lock()
 	defer j.writeMu.Unlock()
 	f.dirty = end
+	return nil
+}
+
+// erase durably overwrites a range of a released file with zeros. It flushes in steps and without syncMu, so that no
+// Flush has to write the zeros, or waits behind many of them.
+func (j *Journal) erase(f *file, from, to int64) error {
+	if from >= to {
+		return nil
+	}
+	size, err := f.Size()
+	if err != nil {
+		return err
+	}
+	to = min(to, size) // a write to a full disk may have ended early, and the file must not grow there
+	for pos := from; pos < to; {
+		for stop := min(pos+eraseStep, to); pos < stop; {
+			n, err := f.WriteAt(zeros[:min(growStep, stop-pos)], pos)
+			if err != nil {
+				return err
+			}
+			pos += int64(n)
+		}
+		if err := f.Sync(); err != nil {
+			return j.fail(fmt.Errorf("%w: %w", errSync, err))
+		}
+	}
 	return nil
 }
 
