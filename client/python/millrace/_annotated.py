@@ -28,6 +28,7 @@ type Hint = Any  # an evaluated annotation
 type Converter = Callable[[Any], object]
 
 _CACHE_SIZE = 1024  # types; a program can create any number of them
+_UNEVALUATED = object()  # stands for an alias that names what is not defined, or not yet
 _JSON_SCALARS = (str, int, float, bool, type(None))
 _TIMES = (datetime, time)
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
@@ -205,11 +206,16 @@ def _unwrapped(hint: Hint) -> Hint:
 
 
 def _value_of_alias(alias: Hint) -> Hint:
-    """Is like `evaluate`. Python evaluates an alias at its first use."""
+    """Python evaluates an alias at its first use, and again after a failure."""
     try:
         return _substituted(_kind_of(alias).__value__, _variables_of(alias))
     except Exception:
-        return Any
+        return _UNEVALUATED
+
+
+def is_evaluated(hint: Hint) -> bool:
+    """Reports whether all aliases in an annotation have their values. Until then, its meaning can change."""
+    return all(part is not _UNEVALUATED for part in _parts_of(hint))
 
 
 def is_beyond_json(hint: Hint) -> bool:
@@ -227,18 +233,20 @@ def has_tuples_or_keys(hint: Hint) -> bool:
     return False
 
 
-def _parts_of(hint: Hint, enclosing: tuple[Hint, ...] = ()) -> Iterator[Hint]:
+def _parts_of(hint: Hint, seen: list[Hint] | None = None) -> Iterator[Hint]:
     """Yields an annotation, and those of its arguments and of a TypedDict's members at any depth."""
     hint = _unwrapped(hint)
-    if hint in enclosing:
+    seen = seen or []
+    if hint in seen:
         return
+    seen.append(hint)
     yield hint
     kind = _kind_of(hint)
     if kind is Literal:
         return
     members = _member_hints(kind).values() if _is_typed_dict(kind) else ()
     for part in *members, *get_args(hint):
-        yield from _parts_of(part, (*enclosing, hint))
+        yield from _parts_of(part, seen)
 
 
 def _is_foreign(hint: Hint) -> bool:
@@ -260,7 +268,8 @@ def load(data: object, hint: Hint) -> object:
 
 def _loader(hint: Hint) -> Converter:
     """Interprets an annotation once, and returns the function that loads its values."""
-    hint = _unwrapped(hint)
+    if (unwrapped := _unwrapped(hint)) is not _UNEVALUATED:
+        hint = unwrapped
     try:
         hash(hint)
     except TypeError:  # Annotated can have any object
@@ -275,35 +284,56 @@ def _shared_loader(hint: Hint, _text: str) -> Converter:
 
 
 def _new_loader(hint: Hint) -> Converter:
-    convert = _converter(hint)
-    if convert is _unchanged or _is_class(hint, Enum):
+    is_final = is_evaluated(hint)
+    convert = _converter(_unwrapped(hint))
+    if is_final:
         return convert
-    return lambda data: None if data is None else convert(data)  # `due: date = None` is common
+
+    def convert_provisionally(data: object) -> object:
+        nonlocal convert, is_final
+        if not is_final and is_evaluated(hint):
+            convert, is_final = _converter(_unwrapped(hint)), True
+        return convert(data)
+
+    return convert_provisionally
 
 
 def _converter(hint: Hint) -> Converter:
+    """Each converter but an Enum's lets None pass, because `due: date = None` is common.
+
+    Those that can nest check it themselves, since a further frame for each level would limit the depth of a value.
+    """
     kind, arguments = _kind_of(hint), get_args(hint)
     if kind is Union:
         return _union_converter(arguments)
     if kind is Literal:
-        return functools.partial(_load_literal, arguments)
+        return _or_none(functools.partial(_load_literal, arguments))
     if not isinstance(kind, type):
         return _unchanged
     if kind in _PARSERS:
-        return _PARSERS[kind]
+        return _or_none(_PARSERS[kind])
     if issubclass(kind, Enum):
         return kind
     if is_model(kind):
         # As JSON, because a strict model accepts text for a date only there.
-        return lambda data: typing.cast(Any, kind).model_validate_json(to_plain_json(data))
+        return _or_none(lambda data: typing.cast(Any, kind).model_validate_json(to_plain_json(data)))
     if dataclasses.is_dataclass(kind):
         return _Dataclass(kind, _Members.of_class(hint)).load
     if _is_typed_dict(kind):
-        return _Members.of_class(hint).load
+        members = _Members.of_class(hint)
+        return lambda data: None if data is None else members.load(data)
     if _is_named_tuple(kind):
         members, names = _Members.of_class(hint), typing.cast(Any, kind)._fields
-        return lambda data: kind(**members.load_list(names, data))
+        return lambda data: None if data is None else kind(**members.load(_by_name(names, data)))
     return _collection_converter(kind, arguments)
+
+
+def _or_none(convert: Converter) -> Converter:
+    return lambda data: None if data is None else convert(data)
+
+
+def _by_name(names: Iterable[object], data: object) -> dict[object, object]:
+    return dict(zip(names, _expect(data, list), strict=True))
 
 
 def _collection_converter(kind: type, arguments: tuple[Hint, ...]) -> Converter:
@@ -311,12 +341,12 @@ def _collection_converter(kind: type, arguments: tuple[Hint, ...]) -> Converter:
     if kind in _DICTS:
         return _dict_converter(frozendict if kind is frozendict else dict, first, second)
     if kind is tuple and arguments and second is not Ellipsis:
-        members = _Members(dict(enumerate(arguments)))
-        return lambda data: tuple(members.load_list(range(len(arguments)), data).values())
+        members, indexes = _Members(dict(enumerate(arguments))), range(len(arguments))
+        return lambda data: None if data is None else tuple(members.load(_by_name(indexes, data)).values())
     if kind is tuple or kind in _SETS or kind in _LISTS:
         collect = tuple if kind is tuple else _SETS.get(kind, list)
         item_loader = functools.cache(lambda: _loader(first))  # at first use, because an alias may contain itself
-        return lambda data: collect([item_loader()(item) for item in _expect(data, list)])
+        return lambda data: None if data is None else collect([item_loader()(item) for item in _expect(data, list)])
     return _unchanged
 
 
@@ -324,6 +354,8 @@ def _dict_converter(collect: Converter, key_hint: Hint, item_hint: Hint) -> Conv
     loaders = functools.cache(lambda: (_key_loader(key_hint), _loader(item_hint)))  # an alias may contain itself
 
     def convert(data: object) -> object:
+        if data is None:
+            return None
         load_key, load_item = loaders()
         return collect({load_key(key): load_item(item) for key, item in _expect(data, dict).items()})
 
@@ -368,9 +400,6 @@ class _Members:
                 members[name] = load_member(members[name])
         return members
 
-    def load_list(self, names: Iterable[object], data: object) -> dict[Any, object]:
-        return self.load(dict(zip(names, _expect(data, list), strict=True)))
-
 
 def _is_tag(hint: Hint) -> bool:
     kind = _kind_of(_unwrapped(hint))
@@ -386,6 +415,8 @@ class _Dataclass:
         self._accepted: Collection[str] | None = None  # the names that last fitted the constructor
 
     def load(self, data: object) -> object:
+        if data is None:
+            return None
         names = _expect(data, dict).keys()
         if names != self._accepted and not self._has_aliases:
             self._check_names(set(names))
@@ -440,7 +471,7 @@ def _union_converter(members: tuple[Hint, ...]) -> Converter:
     loaders = [_loader(member) for member in ordered if member is not type(None)]
 
     def convert(data: object) -> object:
-        if type(data) in numbers:
+        if data is None or type(data) in numbers:
             return data
         problems = []
         for load_member in loaders:

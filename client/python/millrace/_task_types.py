@@ -15,6 +15,7 @@ from ._annotated import (
     evaluate,
     has_tuples_or_keys,
     is_beyond_json,
+    is_evaluated,
     is_json,
     is_model,
     load,
@@ -67,6 +68,8 @@ class TaskTypes:
         if hint is Any:  # a later call may find the names
             return Any
         is_restored = is_beyond_json(hint) or (self._strict and has_tuples_or_keys(hint))
+        if not is_restored and not is_evaluated(hint):  # likewise for the names in an alias
+            return Any
         self._hints[name] = hint if is_restored else Any
         return self._hints[name]
 

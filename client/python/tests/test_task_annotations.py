@@ -2,6 +2,7 @@
 
 import enum
 import functools
+import sys
 from dataclasses import dataclass, fields
 from datetime import date, timedelta
 from decimal import Decimal
@@ -176,3 +177,35 @@ def test_an_annotation_need_not_be_hashable() -> None:
     def function(ids: Marked) -> None: ...
 
     assert delivered(TaskTypes("f", function), [ID]) == [ID]
+
+
+def test_an_alias_may_be_used_before_its_names_are_defined(monkeypatch: pytest.MonkeyPatch) -> None:
+    type Items = list[Later]  # type: ignore[name-defined]  # noqa: F821
+
+    @dataclass
+    class Order:
+        items: Items
+        extras: str | Items | None
+
+    def direct(items: Items) -> None: ...
+
+    def nested(orders: list[Order]) -> None: ...
+
+    direct_types, nested_types = TaskTypes("f", direct), TaskTypes("g", nested)
+    assert delivered(direct_types, []) == []
+    assert delivered(nested_types, [Order([], [])]) == [Order([], [])]
+    monkeypatch.setitem(globals(), "Later", UUID)
+    assert delivered(nested_types, [Order([ID], [ID])]) == [Order([ID], [ID])]
+    assert delivered(direct_types, [ID]) == [ID]
+
+
+@dataclass
+class Node:
+    next: Node | None
+
+
+def test_a_level_of_a_chain_takes_at_most_four_frames() -> None:
+    data: object = None
+    for _ in range(sys.getrecursionlimit() // 4 - 25):
+        data = {"next": data}
+    assert isinstance(_annotated.load(data, Node), Node)
