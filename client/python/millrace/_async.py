@@ -19,7 +19,7 @@ from ._errors import not_sent
 from ._hook import Hook, publishing
 from ._pool import Pool, Processes
 from ._positions import Position
-from ._publisher import Call, Many
+from ._publisher import Call, publishing_many
 from ._runner import Handler, LocalRunner
 from ._sets import SetHandler, SetOptions, SetWorker
 from ._signals import stop_on_signal
@@ -123,10 +123,8 @@ class AsyncClient:
         self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None
     ) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        with Many.of(self._client._hook, topic, values, ids) as many:
-            for call in many.calls():
-                await self._publish(call)
-            return many.published()
+        with publishing_many(self._client._hook, topic, values, ids) as messages:
+            return (await self._publish(Call.of_many(topic, messages))).many()
 
     async def read(
         self,

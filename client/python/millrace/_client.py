@@ -24,7 +24,7 @@ from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, parse, topic_path
 from ._pool import Pool, Processes
 from ._positions import Position, encode_position
-from ._publisher import Call, Many, Publisher
+from ._publisher import Call, Publisher, publishing_many
 from ._rewind import Rewound, WithdrawnRewind, decode_rewound
 from ._runner import Handler, LocalRunner
 from ._sets import SetHandler, SetOptions, SetWorker
@@ -134,10 +134,8 @@ class Client:
 
     def publish_many(self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        with Many.of(self._hook, topic, values, ids) as many:
-            for call in many.calls():
-                self._session().publisher.run(call)
-            return many.published()
+        with publishing_many(self._hook, topic, values, ids) as messages:
+            return self._session().publisher.run(Call.of_many(topic, messages)).many()
 
     def ensure_topic(
         self, /, topic: str, *, revision: int | None = None, complete: bool = False, **settings: Duration | int | bool

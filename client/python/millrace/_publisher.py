@@ -7,11 +7,10 @@ The topic's own handlers have a request of their own, because a full topic accep
 import collections
 import contextlib
 import copy
-import itertools
 import math
 import threading
 import time
-from collections.abc import Container, Iterable, Iterator, Mapping, MappingView, MutableSequence, MutableSet, Sized
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from ._batch import Result, encode_line, send_batch
@@ -33,9 +32,6 @@ from ._types import ID, Outgoing, Published
 
 MAX_LINES = 2000
 MAX_BYTES = 800 << 10  # below the 1 MiB that nginx allows by default
-# How much of a publish_many is encoded at a time.
-PART_LINES = 10_000
-PART_BYTES = 8 << 20
 NO_ID = (None, "")
 NOT_TRIED = not_sent("earlier messages used up the timeout")
 
@@ -44,32 +40,32 @@ def _outgoing(values: Iterable[object], ids: Iterable[ID] | None) -> Iterator[Ou
     if isinstance(values, str | bytes | bytearray | Mapping):
         raise TypeError(f"publish_many takes a list of values, not a {type(values).__name__}")
     if ids is None:
-        return (v if isinstance(v, Outgoing) else Outgoing(v) for v in _snapshot(values))
-    if isinstance(values, Sized) and isinstance(ids, Sized) and len(values) != len(ids):
-        raise ValueError(f"publish_many got {len(ids)} ids for {len(values)} values")
-    pairs = zip(_snapshot(values), _snapshot(ids), strict=True)
+        return (v if isinstance(v, Outgoing) else Outgoing(v) for v in values)
+    pairs = zip(values, ids, strict=True)
     return (replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs)
 
 
-def _snapshot[T](items: Iterable[T]) -> Iterable[T]:
-    """Another task or thread may change a container while its first items are being sent."""
-    return tuple(items) if isinstance(items, MutableSequence | MutableSet | MappingView) else items
+def publishing_many(
+    hook: Hook | None, topic: str, values: Iterable[object], ids: Iterable[ID] | None
+) -> contextlib.AbstractContextManager[Iterable[Outgoing]]:
+    """Yields the messages to send. Only a hook needs them all in memory at once."""
+    messages = _outgoing(values, ids)
+    return contextlib.nullcontext(messages) if hook is None else publishing(hook, topic, list(messages))
 
 
 class Call:
-    """The message of one publish, or a part of those of a publish_many, by index."""
+    """The messages of one publish or publish_many, by index."""
 
-    def __init__(self, topic: str, lines: list[bytes], with_id: Container[int]) -> None:
+    def __init__(self, topic: str, lines: list[bytes], has_id: Sequence[int]) -> None:
         topic_path(topic, "batch")  # a name that cannot be encoded fails here, in the caller
         self.topic = topic
         self.emitted = handled_topic.get() == topic
         self.key = (topic, self.emitted)  # calls with the same key are joined
-        self.lines = lines
-        self.with_id = with_id
+        self.lines = lines  # each is dropped once it is stored
+        self.has_id = has_id
         self.results: list[Result] = [NOT_TRIED] * len(lines)  # of the latest attempts
         self.unsent = list(reversed(range(len(lines))))  # the next one is last
         self.unknown: dict[int, tuple[UnknownOutcomeError, float]] = {}  # the first such attempt, and its start
-        self.patience = math.inf  # seconds of the timeout that the parts before it have left
         self.deadline = 0.0
         self.retrying = False  # a message of its last batch has failed
         self.cancelled = False
@@ -77,28 +73,23 @@ class Call:
 
     @staticmethod
     def of_one(topic: str, message: Outgoing) -> Call:
-        return Call(topic, [encode_line(message)], [] if message.id in NO_ID else [0])
+        return Call(topic, [encode_line(message)], [message.id not in NO_ID])
 
     @staticmethod
-    def of_part(topic: str, messages: Iterator[Outgoing]) -> Call:
-        """Takes the next messages. One that cannot be encoded fails alone."""
+    def of_many(topic: str, messages: Iterable[Outgoing]) -> Call:
+        """Encodes all messages first, so that an exception means that none is stored. An invalid one fails alone."""
         lines = []
-        with_id = set()
+        has_id = bytearray()
         invalid = {}
-        size = 0
-        for i, message in enumerate(itertools.islice(messages, PART_LINES)):
+        for i, message in enumerate(messages):
             try:
                 line = encode_line(message)
             except (TypeError, ValueError, RecursionError) as error:
                 line = b""
                 invalid[i] = MillraceError("BAD_REQUEST", str(error), 400)
             lines.append(line)
-            if message.id not in NO_ID:
-                with_id.add(i)
-            size += len(line)
-            if size >= PART_BYTES:
-                break
-        call = Call(topic, lines, with_id)
+            has_id.append(message.id not in NO_ID)
+        call = Call(topic, lines, has_id)
         if invalid:
             call.results = [invalid.get(i, NOT_TRIED) for i in range(len(lines))]
             call.unsent = [i for i in call.unsent if i not in invalid]
@@ -110,6 +101,12 @@ class Call:
             raise copy.copy(result) from result.__cause__  # joined calls share the error, but not its traceback
         return result
 
+    def many(self) -> list[Published]:
+        published = [result for result in self.results if isinstance(result, Published)]
+        if len(published) < len(self.results):
+            raise BatchError(self.results)
+        return published
+
     def fail(self, i: int, error: MillraceError, began: float) -> bool:
         """Records a failed attempt, and returns whether another one is safe."""
         if self.emitted:
@@ -120,52 +117,7 @@ class Call:
             self.results[i] = error
             return True
         self.results[i] = still_unknown(self.unknown[i][0], error)
-        return i in self.with_id
-
-
-class Many:
-    """One publish_many. Only one part at a time is encoded, so only the results take memory for each message."""
-
-    def __init__(self, topic: str, messages: Iterable[Outgoing]) -> None:
-        self._topic = topic
-        self._messages = iter(messages)
-        self._results: list[Result] = []
-
-    @staticmethod
-    @contextlib.contextmanager
-    def of(hook: Hook | None, topic: str, values: Iterable[object], ids: Iterable[ID] | None) -> Iterator[Many]:
-        """A hook surrounds the whole call, and so gets all messages at once."""
-        messages = _outgoing(values, ids)
-        if hook is None:
-            yield Many(topic, messages)
-            return
-        with publishing(hook, topic, list(messages)) as changed:
-            yield Many(topic, changed)
-
-    def calls(self) -> Iterator[Call]:
-        """The caller finishes each call before it takes the next. They share the timeout, as one call would."""
-        patience = math.inf
-        while (call := self._next_part()).lines:
-            if patience > 0:
-                call.patience = patience
-                yield call
-                gave_up = bool(call.unsent)  # later messages must not overtake those
-                patience = 0 if gave_up else call.deadline - time.monotonic()
-            self._results += call.results
-
-    def _next_part(self) -> Call:
-        try:
-            return Call.of_part(self._topic, self._messages)
-        except Exception as error:
-            if self._results:
-                error.add_note(f"publish_many may have stored the first {len(self._results)} messages")
-            raise
-
-    def published(self) -> list[Published]:
-        published = [result for result in self._results if isinstance(result, Published)]
-        if len(published) < len(self._results):
-            raise BatchError(self._results)
-        return published
+        return bool(self.has_id[i])
 
 
 Batch = list[tuple[Call, list[int]]]  # each call, with the indexes of its messages
@@ -266,7 +218,7 @@ class Publisher:
 
     def _join(self, call: Call) -> _Topic | None:
         """Queues the call, and returns its topic if that needs a sender."""
-        call.deadline = time.monotonic() + min(self._transport.timeout, time_left(), call.patience)
+        call.deadline = time.monotonic() + min(self._transport.timeout, time_left())
         with self._lock:
             topic = self._topics.get(call.key)
             if topic is None:
@@ -359,6 +311,7 @@ class Publisher:
             for i, result in zip(taken, answers, strict=False):
                 if isinstance(result, Published):
                     call.results[i] = result
+                    call.lines[i] = b""
                     call.deadline = extended  # a long list does not time out while it makes progress
                     topic.waiting_deadline = extended
                 elif call.fail(i, result, began) and self._transport.worth_retrying(result):

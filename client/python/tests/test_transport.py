@@ -1,7 +1,6 @@
 """Connections, batches, waits and retries."""
 
 import asyncio
-import itertools
 import json
 import os
 import pickle
@@ -21,9 +20,8 @@ from proxy import Exchange, Gate, Proxy, refuse
 
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
 from millrace._connection import Connection, Response, connect
-from millrace._errors import unknown_outcome
 from millrace._http import Node, Request, Transport, suggests_overload
-from millrace._publisher import MAX_BYTES, NOT_TRIED, Call, Many, Publisher
+from millrace._publisher import MAX_BYTES, Call, Publisher
 
 
 class Case(unittest.IsolatedAsyncioTestCase):
@@ -52,7 +50,7 @@ class SlowLink(unittest.TestCase):
             now += 20
             return [stored] * len(batch)
 
-        calls = [Call("t", [bytes(MAX_BYTES)], []) for _ in range(4)]
+        calls = [Call("t", [bytes(MAX_BYTES)], [False]) for _ in range(4)]
         with mock.patch("time.monotonic", lambda: now), mock.patch.object(publisher, "_attempt", send):
             topic = publisher._join(calls[0])
             assert topic
@@ -76,73 +74,33 @@ class SlowLink(unittest.TestCase):
 
 
 class LongCalls(Case):
-    def setUp(self) -> None:
-        super().setUp()
-        self.enterContext(mock.patch("millrace._publisher.PART_LINES", 2))
+    async def test_nothing_is_sent_if_taking_a_late_value_fails(self) -> None:
+        def values() -> Iterator[int]:
+            yield from range(25_000)
+            raise OSError("of the generator")
 
-    def requests_so_far(self, count: int) -> Iterator[int]:
-        return (len(self.proxy.requests["batch"]) for _ in range(count))
+        self.assertRaisesRegex(OSError, "of the generator", self.client.publish_many, self.topic, values())
+        with self.assertRaisesRegex(OSError, "of the generator"):
+            await self.aclient.publish_many(self.topic, values())
+        with self.assertRaises(ValueError):
+            self.client.publish_many(self.topic, range(25_000), ids=iter(range(24_999)))
+        self.assertEqual(self.proxy.requests["batch"], [])
 
-    async def test_one_part_at_a_time_is_taken(self) -> None:
-        self.client.publish_many(self.topic, self.requests_so_far(5))
-        published = await self.aclient.publish_many(self.topic, self.requests_so_far(3))
-        self.assertEqual(self.stored(), list("00112334"))
-        self.assertEqual([p.offset for p in published], [5, 6, 7])
-
-    def test_a_part_of_large_messages_is_shorter(self) -> None:
-        with mock.patch("millrace._publisher.PART_BYTES", 1):
-            self.client.publish_many(self.topic, self.requests_so_far(3))
-        self.assertEqual(self.stored(), list("012"))
-
-    async def test_a_list_may_change_meanwhile(self) -> None:
-        values = list("abcde")
+    async def test_values_may_change_meanwhile(self) -> None:
+        last = bytearray(b"a")
+        values = [b""] * 10_000 + [last]
         call = asyncio.create_task(self.aclient.publish_many(self.topic, values))
         await asyncio.sleep(0)
+        last[:] = b"b"
         values.clear()
         await call
-        self.assertEqual(self.stored(), list("abcde"))
-
-    def test_too_few_ids(self) -> None:
-        self.assertRaisesRegex(ValueError, "4 ids for 5", self.client.publish_many, self.topic, range(5), ids=range(4))
-        self.assertEqual(self.proxy.requests["batch"], [])
-        with self.assertRaises(ValueError) as raised:
-            self.client.publish_many(self.topic, range(5), ids=iter(range(4)))
-        self.assertEqual(raised.exception.__notes__, ["publish_many may have stored the first 4 messages"])
+        self.assertEqual([m.value for m in self.direct.read(self.topic, start=10_000).messages], [b"a"])
 
     def test_failures_keep_their_index(self) -> None:
         with self.assertRaises(BatchError) as raised:
             self.client.publish_many(self.topic, [object(), object(), "a", object(), "b"])
         results = [r.code if isinstance(r, MillraceError) else r.offset for r in raised.exception.results]
         self.assertEqual(results, ["BAD_REQUEST", "BAD_REQUEST", 0, "BAD_REQUEST", 1])
-
-    def test_parts_share_the_timeout(self) -> None:
-        now = 0.0
-        publisher = Publisher(Transport(["http://a.test"], lambda: "", None, 30))
-
-        def slow_values() -> Iterator[Outgoing]:
-            nonlocal now
-            for n in range(10):
-                now += 100  # the caller's own time does not count
-                yield Outgoing(n)
-
-        def send(*_: object) -> list[MillraceError]:
-            nonlocal now
-            now += 12
-            return [error] * 2
-
-        for error, sent in (unknown_outcome("lost"), 6), (MillraceError("NO_QUORUM", "down", 503), 2):
-            many = Many("t", slow_values())
-            with (
-                mock.patch("time.monotonic", lambda: now),
-                mock.patch("millrace._publisher.backoff", lambda: itertools.repeat(60)),
-                mock.patch.object(publisher, "_attempt", send),
-                self.assertRaises(BatchError) as raised,
-            ):
-                for call in many.calls():
-                    publisher.run(call)
-                many.published()
-            codes = [getattr(result, "code", None) for result in raised.exception.results]
-            self.assertEqual(codes, [error.code] * sent + [NOT_TRIED.code] * (10 - sent))
 
 
 class WrongPort(unittest.TestCase):

@@ -33,6 +33,11 @@ const MAX_MESSAGES = 2000;
 /** Below the usual limit of proxies, 1 MiB. A larger message is sent alone. */
 const MAX_BYTES = 1_000_000;
 
+/** Whether a batch of `count` messages and `bytes` can take a message of `more` bytes. */
+export function hasRoom(count: number, bytes: number, more: number): boolean {
+  return count === 0 || (count < MAX_MESSAGES && bytes + more <= MAX_BYTES);
+}
+
 export function notSent(): MillraceError {
   return new MillraceError('NOT_SENT', 'an earlier message failed');
 }
@@ -69,8 +74,7 @@ export class PublishBatch {
 
   /** Returns false if the batch is full or has been sent. */
   add(entry: Entry): boolean {
-    const count = this.#entries.length;
-    if (this.#sentAt !== undefined || count === MAX_MESSAGES || (count > 0 && this.#bytes + entry.bytes > MAX_BYTES)) return false;
+    if (this.#sentAt !== undefined || !hasRoom(this.#entries.length, this.#bytes, entry.bytes)) return false;
     this.#entries.push(entry);
     this.#bytes += entry.bytes;
     return true;

@@ -167,8 +167,8 @@ export class Exchange {
     try {
       const response = await send(new URL(origin + path), { method, headers, body, redirect: 'manual', signal: controller.signal });
       this.onHeaders(response.status, [...response.headers].flat());
-      const streams = this.reader.onLine !== undefined || this.#awaitsFirstLine;
-      if (streams && response.body) {
+      // Each chunk shows progress on a slow link. An empty response has no stream, nor have those of some mocks.
+      if (response.body && Symbol.asyncIterator in (Object(response.body) as object)) {
         for await (const chunk of response.body) this.onData(chunk as Uint8Array);
       } else {
         this.onData(Buffer.from(await response.text()));

@@ -1,9 +1,8 @@
 // Encodes messages, and joins those of one topic into batches.
 import { setImmediate } from 'node:timers';
-import { isMapIterator, isSet, isSetIterator } from 'node:util/types';
 
 import { abortable } from './abort.js';
-import { type Entry, notSent, type Outcome, PublishBatch } from './batch.js';
+import { type Entry, hasRoom, notSent, type Outcome, PublishBatch } from './batch.js';
 import { handledTopic } from './emitting.js';
 import { MillraceError, retriable } from './errors.js';
 import { topicPath, type Transport } from './http.js';
@@ -17,20 +16,55 @@ interface Topic {
   newest?: PublishBatch;
 }
 
-/** So that a topic without a leader leaves connections for the others. */
-const REQUESTS_PER_TOPIC = 8;
-/** How many batches of a publishMany are encoded at a time. */
-const PART_BATCHES = 5;
-
-/** The caller may change a container, for example to collect the next messages, while its first ones are being sent. */
-function snapshot<T>(items: Iterable<T>): Iterable<T> {
-  return Array.isArray(items) || isSet(items) || isSetIterator(items) || isMapIterator(items) ? [...items] : items;
+/** One request of a publishMany, in the compact form in which it waits for its turn. */
+interface Packed {
+  lines: Buffer;
+  /** Of each line's message in the call. */
+  indexes: number[];
+  hasId: boolean[];
 }
 
-/** `others` are the properties that the options may have besides their own. */
-function entryOf(value: unknown, options: MessageOptions, others: string[], signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
-  const line = encodeMessage(value, options, others);
-  return { line, bytes: Buffer.byteLength(line) + 1, hasId: Boolean(options.id), signal, finish, finished: false };
+/** So that a topic without a leader leaves connections for the others. */
+const REQUESTS_PER_TOPIC = 8;
+
+function sizeOf(line: string): number {
+  return Buffer.byteLength(line) + 1;
+}
+
+function entryOf(line: string, hasId: boolean, signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
+  return { line, bytes: sizeOf(line), hasId, signal, finish, finished: false };
+}
+
+/** Encodes all messages into requests. An invalid one gets its outcome instead. */
+function pack(messages: Iterable<NewMessage>, outcomes: Outcome[]): Packed[] {
+  const requests: Packed[] = [];
+  const lines: string[] = [];
+  const indexes: number[] = [];
+  const hasId: boolean[] = [];
+  let bytes = 0;
+  const endRequest = (): void => {
+    requests.push({ lines: Buffer.from(lines.splice(0).join('\n')), indexes: indexes.splice(0), hasId: hasId.splice(0) });
+    bytes = 0;
+  };
+  let count = 0;
+  for (const message of messages) {
+    const index = count++;
+    let line: string;
+    try {
+      line = encodeMessage(message.value, message, ['value']);
+    } catch (cause) {
+      outcomes[index] = new MillraceError('BAD_REQUEST', String(cause), 400, { cause });
+      continue;
+    }
+    const size = sizeOf(line);
+    if (!hasRoom(lines.length, bytes, size)) endRequest();
+    lines.push(line);
+    indexes.push(index);
+    hasId.push(Boolean(message.id));
+    bytes += size;
+  }
+  if (lines.length > 0) endRequest();
+  return requests;
 }
 
 /** Returns the topic if the caller is one of its handlers. */
@@ -51,7 +85,7 @@ export class Publisher {
   /** The message joins those of this turn of the event loop, and those that wait for a connection. */
   publish(name: string, value: unknown, options: MessageOptions & { signal?: AbortSignal }): Promise<Outcome> {
     const outcome = new Promise<Outcome>(resolve => {
-      const entry = entryOf(value, options, ['signal'], options.signal, resolve);
+      const entry = entryOf(encodeMessage(value, options, ['signal']), Boolean(options.id), options.signal, resolve);
       const handler = handlerOf(name);
       const key = keyOf(name, handler);
       if (this.#topics.get(key)?.newest?.add(entry)) return;
@@ -64,43 +98,31 @@ export class Publisher {
     return abortable(outcome, options.signal);
   }
 
-  /** Sends one batch at a time, which keeps the order. Only one part of the messages at a time is encoded. */
+  /**
+   * Encodes all messages before it returns, so that the caller may change them, and an exception of their iterator
+   * means that none is stored. It sends one batch at a time, which keeps the order.
+   */
   async publishMany(name: string, messages: Iterable<NewMessage>, signal?: AbortSignal): Promise<Outcome[]> {
     signal?.throwIfAborted();
     const path = topicPath(name);
     const handler = handlerOf(name);
     const key = keyOf(name, handler);
     const outcomes: Outcome[] = [];
-    let batches: PublishBatch[] = [];
+    const requests = pack(messages, outcomes);
     let outage: Outcome | undefined;
-    let count = 0;
-    const sendPart = async (): Promise<void> => {
-      for (const batch of batches) {
-        if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
-        else await abortable(this.#send(key, this.#enter(key), batch), signal);
-      }
-      batches = [];
-    };
-    for (const message of snapshot(messages)) {
-      const index = count++;
-      const finish = (outcome: Outcome): void => {
-        outcomes[index] = outcome;
-        if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
-      };
-      let entry: Entry;
-      try {
-        entry = entryOf(message.value, message, ['value'], signal, finish);
-      } catch (cause) {
-        finish(new MillraceError('BAD_REQUEST', String(cause), 400, { cause }));
-        continue;
-      }
-      if (batches.at(-1)?.add(entry)) continue;
-      if (batches.length === PART_BATCHES) await sendPart();
+    for (let request = requests.shift(); request; request = requests.shift()) {
       const batch = new PublishBatch(this.http, path, handler);
-      batch.add(entry);
-      batches.push(batch);
+      const lines = request.lines.toString().split('\n');
+      for (const [i, index] of request.indexes.entries()) {
+        const finish = (outcome: Outcome): void => {
+          outcomes[index] = outcome;
+          if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
+        };
+        batch.add(entryOf(lines[i] as string, request.hasId[i] as boolean, signal, finish));
+      }
+      if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
+      else await abortable(this.#send(key, this.#enter(key), batch), signal);
     }
-    await sendPart();
     return outcomes;
   }
 

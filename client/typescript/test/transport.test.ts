@@ -116,25 +116,26 @@ await test('publishMany stops at an outage, and reports each message', async () 
   assert.deepEqual(await client.publishMany('t', []), []);
 });
 
-await test('publishMany takes one part of its messages at a time', async () => {
-  let taken = 0;
-  let sent = 0;
-  let mostAhead = 0;
+await test('publishMany encodes all messages before it returns', async () => {
+  const sent: string[] = [];
   const client = clientOf((_, body) => {
-    mostAhead = Math.max(mostAhead, taken - sent);
-    sent += body.split('\n').length;
+    sent.push(...body.split('\n'));
     return stored(body);
   });
-  function* messages(): Generator<{ value: number }> {
-    while (taken < 25_000) yield { value: taken++ };
+  function* failing(): Generator<{ value: number }> {
+    yield* times(25_000, value => ({ value }));
+    throw new Error('of the generator');
   }
-  assert.equal((await client.publishMany('t', messages())).length, 25_000);
-  assert.deepEqual([sent, mostAhead], [25_000, 10_001]);
+  await assert.rejects(client.publishMany('t', failing()), /of the generator/);
+  assert.equal(sent.length, 0);
 
-  const reused = times(25_000, value => ({ value }));
+  const value = Buffer.from('a');
+  const reused = times(25_000, () => ({ value }));
   const call = client.publishMany('t', reused);
+  value.fill('b');
   reused.length = 0;
   assert.equal((await call).length, 25_000);
+  assert.deepEqual([sent.length, new Set(sent)], [25_000, new Set(['{"value_base64":"YQ=="}'])]);
 });
 
 await test('an unexpected answer leaves the outcome unknown', async () => {
@@ -402,6 +403,16 @@ await test('uploads that share a slow link get more time than a small request', 
     return stored(body);
   }, { timeoutMs: 1200 });
   await Promise.all(times(8, () => client.publish('t', 'x'.repeat(600_000))));
+});
+
+await test('a page that arrives slowly through a given fetch does not time out', async () => {
+  const line = Buffer.from(`${JSON.stringify({ topic: 't', partition: 0, offset: 0, timestamp: 0, headers: [], value: 'é' })}\n`);
+  async function* trickle(): AsyncGenerator<Uint8Array> {
+    for (const byte of line) yield await sleep(25, Uint8Array.of(byte));
+  }
+  const client = clientOf(() => new Response(ReadableStream.from(trickle())), { timeoutMs: 500 });
+  const { messages } = await client.read('t');
+  assert.deepEqual(messages.map(m => m.text()), ['é']);
 });
 
 await test('a job is not started after its lease, whether the answer or the job before it was slow', async t => {
