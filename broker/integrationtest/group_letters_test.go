@@ -276,6 +276,8 @@ func TestTheRecordOfARecreatedTopicGetsALetterOfItsOwn(t *testing.T) {
 			require.Empty(s, w.take())
 			w.stop()
 			require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), letters)
+			byOrigin := jobs.LetterFilter{Addresses: map[protocol.Address]bool{{Topic: "t"}: true}}
+			require.Len(s, s.lettersOf("t", byOrigin), 1, "not the letter of the earlier topic")
 			require.NoError(s, s.cl.DeleteTopic(s.Context(), "t"))
 		}
 	})

@@ -127,6 +127,7 @@ func TestDlqDropLeavesTheLetterOfAnEarlierTopic(t *testing.T) {
 				require.NoError(t, b.Client().DeleteTopic(t.Context(), "orders"))
 				failJob("later")
 				must(t, b, "", "jobs", "cancel", "mailer", "orders/0@0")
+				must(t, b, "", "consume", "orders", "-g", "x", "--to", "end")
 
 				require.Contains(t, must(t, b, "", "dlq", "drop", "orders", selection, "--yes"), "dropped 1 ")
 				require.Equal(t, earlier, must(t, b, "", "dlq", "export", "orders"))

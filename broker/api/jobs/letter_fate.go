@@ -102,31 +102,41 @@ func findFate(ctx context.Context, cl *client.Client, view *manage.Availability,
 		if view.Skip(letterTopic, ask.Partition) {
 			continue
 		}
-		// Collect the offsets of the candidates, and the event that has settled each in the dead-letter queue (ends).
-		var offsets []uint64
-		ends := map[uint64]protocol.TraceEvent{}
-		for e, err := range cl.Trace(ctx, letterTopic, ask) {
-			switch {
-			case err != nil:
-				return fate, err
-			case e.Kind == protocol.TracePublished:
-				offsets = append(offsets, e.Offset)
-			case e.Subscription == client.DeadLetterSubscription && (e.Kind == protocol.TraceAcked || e.Kind == protocol.TraceExpired || e.Kind == protocol.TraceCancelled || e.Kind == protocol.TraceDead):
-				ends[e.Offset] = e
+		err = eachCandidate(ctx, cl, letterTopic, ask, func(d Letter, end protocol.TraceEvent) {
+			if matches(d) {
+				fate = fateOf(d.Address, end)
 			}
-		}
-		err = ReadAt(ctx, cl, letterTopic, ask.Partition, offsets, func(i int, r *client.Record) error {
-			// The candidate is gone or damaged.
-			if r == nil {
-				return nil
-			}
-			if d := LetterOf(r); matches(d) {
-				fate = fateOf(d.Address, ends[offsets[i]])
-			}
-			return nil
 		})
 	}
 	return fate, err
+}
+
+// eachCandidate reads the letters that ask finds in one partition, and passes each with the event that has settled it
+// in the dead-letter queue, if there is one.
+func eachCandidate(
+	ctx context.Context, cl *client.Client, topic string, ask protocol.Trace, take func(Letter, protocol.TraceEvent),
+) error {
+	settling := []protocol.TraceEventKind{
+		protocol.TraceAcked, protocol.TraceExpired, protocol.TraceCancelled, protocol.TraceDead,
+	}
+	var offsets []uint64
+	ends := map[uint64]protocol.TraceEvent{}
+	for e, err := range cl.Trace(ctx, topic, ask) {
+		switch {
+		case err != nil:
+			return err
+		case e.Kind == protocol.TracePublished:
+			offsets = append(offsets, e.Offset)
+		case e.Subscription == client.DeadLetterSubscription && slices.Contains(settling, e.Kind):
+			ends[e.Offset] = e
+		}
+	}
+	return ReadAt(ctx, cl, topic, ask.Partition, offsets, func(i int, r *client.Record) error {
+		if r != nil { // otherwise it is gone or damaged
+			take(LetterOf(r), ends[offsets[i]])
+		}
+		return nil
+	})
 }
 
 // fateOf derives a letter's fate from the trace event that settled it; the zero event means that it still waits. A

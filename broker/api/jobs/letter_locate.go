@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // clockSkew widens the search for a letter, which another node may have stamped.
@@ -133,15 +135,10 @@ func LocateLetters(ctx context.Context, cl *client.Client, view *manage.Availabi
 }
 
 // lettersOf returns the addresses of the dead letters of a message: one for each time that a queue gave it up, according
-// to its trace. Unless it finds all of them, it returns nil, so that the caller falls back to reading all letters.
+// to its trace, and those of groups. Unless it finds all of them, it returns nil, so that the caller falls back to
+// reading all letters.
 func lettersOf(ctx context.Context, cl *client.Client, view *manage.Availability, topics []string, origin protocol.Address) (letters []protocol.Address) {
 	if slices.Contains(view.Unavailable(origin.Topic), origin.Partition) {
-		return nil
-	}
-	var readers jobwire.Readers
-	ask := jobwire.OtherReaders{Partition: origin.Partition}
-	err := raw.Of(cl).Ask(ctx, protocol.OpOtherReaders, origin.Topic, &ask, &readers)
-	if err != nil || readers.Group != "" { // a group's letter leaves nothing in the trace
 		return nil
 	}
 	trace, err := Events(ctx, cl, origin)
@@ -158,5 +155,54 @@ func lettersOf(ctx context.Context, cl *client.Client, view *manage.Availability
 		}
 		letters = append(letters, fate.Letter)
 	}
-	return letters
+	topic := settingrules.DefaultDeadLetter(origin.Topic)
+	if !slices.Contains(topics, topic) {
+		return letters
+	}
+	ofGroups, err := groupLettersOf(ctx, cl, view, topic, origin, trace)
+	if err != nil {
+		return nil
+	}
+	return append(letters, ofGroups...)
 }
+
+// groupLettersOf returns the addresses of the letters that groups have made of a message, in the dead-letter topic
+// topic. They leave nothing in its trace, so if the partition has a group, all letters since the message are searched.
+// An older letter belongs to a deleted topic of the same name.
+func groupLettersOf(
+	ctx context.Context, cl *client.Client, view *manage.Availability, topic string, origin protocol.Address,
+	trace []protocol.TraceEvent,
+) (letters []protocol.Address, err error) {
+	var readers jobwire.Readers
+	others := jobwire.OtherReaders{Partition: origin.Partition}
+	err = raw.Of(cl).Ask(ctx, protocol.OpOtherReaders, origin.Topic, &others, &readers)
+	if err != nil || readers.Group == "" {
+		return nil, err
+	}
+	first := slices.IndexFunc(trace, func(e protocol.TraceEvent) bool { return e.At != 0 })
+	if first < 0 {
+		return nil, errNoTime
+	}
+	published := time.Unix(0, int64(trace[first].At))
+	partitions, err := manage.SelectPartitions(ctx, cl, topic, nil)
+	if err != nil {
+		return nil, err
+	}
+	collect := func(d Letter, _ protocol.TraceEvent) {
+		if d.Origin == origin && d.Group != "" && !d.DiedAt().Before(published) {
+			letters = append(letters, d.Address)
+		}
+	}
+	ask := searchFor(origin, protocol.Since(published.Add(-clockSkew)), protocol.End)
+	for _, ask.Partition = range partitions {
+		if view.Skip(topic, ask.Partition) {
+			continue
+		}
+		if err := eachCandidate(ctx, cl, topic, ask, collect); err != nil {
+			return nil, err
+		}
+	}
+	return letters, nil
+}
+
+var errNoTime = errors.New("the trace does not say when the message was published")
