@@ -314,3 +314,18 @@ func TestAGroupsDeadLetterWaitsForTheUpgrade(t *testing.T) {
 		require.Contains(s, s.groupActivity("totals").Failing[0].Error, "upgrade to 0.10.0")
 	})
 }
+
+func TestARecordWithoutALetterDoesNotRepeatTheLettersAfterIt(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		s.publishValues("t", "bad", "bad")
+		w := s.workGroup("totals", "t", client.Dead(errBadRecord))
+		defer w.stop()
+		w.take()
+		dropped, err := s.cl.DropDeadLetters(s.Context(), "t.dlq", nil, 1)
+		require.NoError(s, err)
+		require.EqualValues(s, 1, dropped)
+		s.seekGroup("totals", "t", 0)
+		w.take()
+		require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), 2)
+	})
+}

@@ -19,18 +19,6 @@ const (
 	maxHolder = 200
 )
 
-// groupRun is an owner of the partition whose records from next on have no letters. It spares the owner a search for
-// each of many letters.
-type groupRun struct {
-	group string
-	epoch uint32
-	next  uint64
-}
-
-func (r groupRun) covers(m *protocol.GroupDeadLetter) bool {
-	return r.group == m.Group && r.epoch == m.Epoch && r.next <= m.Offset
-}
-
 // SendForGroup stores the dead letter of a record that a consumer group has given up, unless that letter is waiting
 // already. The caller has checked that the member owns the partition, and that the offset is visible.
 //
@@ -43,21 +31,14 @@ func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) 
 	}
 	s.groupTurn.Lock() // a request that timed out may still be running when its repeat arrives
 	defer s.groupTurn.Unlock()
-	mayExist := !s.lastRun.covers(m)
-	s.lastRun = groupRun{}
 	sender := queueSender{s, LetterSource{Topic: topic, Partition: s.log.Number, Group: []byte(m.Group)}, to}
 	dying := dyingOf(m, s.log.Node.Now())
-	if mayExist {
-		if found, err := sender.findRecent(ctx, dying); found || err != nil {
-			return err
-		}
-	}
-	// If send stores nothing without an error, it has found the letter that a former leader sent.
-	if _, err := sender.send(ctx, []queue.Dying{dying}, false); err != nil {
+	if found, err := sender.findRecent(ctx, dying); found || err != nil {
 		return err
 	}
-	s.lastRun = groupRun{m.Group, m.Epoch, m.Offset + 1}
-	return nil
+	// If send stores nothing without an error, it has found the letter that a former leader sent.
+	_, err = sender.send(ctx, []queue.Dying{dying}, false)
+	return err
 }
 
 // dyingOf describes a group's record as a queue describes a job that its worker has rejected.

@@ -69,7 +69,6 @@ type Sender struct {
 	refused map[uint32]int64 // by generation, the steady time of a recent refusal; guarded by Mover.turn
 
 	groupTurn env.LongLock // held while a letter of a group is sent
-	lastRun   groupRun     // guarded by groupTurn
 }
 
 // NewSender returns the Sender of a partition.
