@@ -329,3 +329,40 @@ func TestARecordWithoutALetterDoesNotRepeatTheLettersAfterIt(t *testing.T) {
 		require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), 2)
 	})
 }
+
+func TestALetterDoesNotBringBackADeletedRecord(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		own := []client.Header{{Name: "name", Value: []byte("Ada")}}
+		s.enqueue("t", client.Message{Key: []byte("k"), Value: []byte("secret"), Headers: own})
+		s.publishValues("t", "good")
+		w := s.workGroup("totals", "t", nil)
+		defer w.stop()
+		w.take()
+		topic, err := s.Nodes[0].Broker.Topic("t")
+		require.NoError(s, err)
+		require.NoError(s, topic.Partitions()[0].Retention().HideBefore(s.Context(), 1, false))
+		positions, err := s.cl.Committed(s.Context(), "totals", "t")
+		require.NoError(s, err)
+		m := protocol.GroupDeadLetter{Group: "totals", Epoch: positions[0].Epoch}
+		require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupDeadLetter, "t", &m, nil))
+		letters := s.lettersOf("t", jobs.LetterFilter{})
+		require.Len(s, letters, 1)
+		require.Empty(s, letters[0].Record.Key)
+		require.Empty(s, letters[0].Record.Headers)
+		require.Empty(s, letters[0].Record.Value)
+	})
+}
+
+func TestAGroupMakesNoLetterOfALetter(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		s.publishValues("t", "bad")
+		for _, topic := range []string{"t", "t.dlq"} {
+			w := s.workGroup("of-"+topic, topic, client.Dead(errBadRecord))
+			defer w.stop()
+			w.take()
+		}
+		_, err := s.cl.DescribeTopic(s.Context(), "t.dlq.dlq")
+		require.ErrorIs(s, err, protocol.UnknownTopic)
+		require.Contains(s, s.groupActivity("of-t.dlq").Failing[0].Error, "has no dead-letter topic")
+	})
+}

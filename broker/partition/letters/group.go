@@ -2,6 +2,7 @@ package letters
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 const (
@@ -25,7 +27,13 @@ const (
 // Durability: the letter is committed.
 func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) error {
 	topic := s.log.Topic.Name()
-	to, err := s.host.Target(ctx, topic+protocol.DeadLetterSuffix)
+	target := settingrules.DefaultDeadLetter(topic)
+	if target == protocol.NoDeadLetter {
+		return &protocol.Error{Code: protocol.BadRequest,
+			Detail: fmt.Sprintf("topic %s holds dead letters, and has no dead-letter topic", topic),
+			Hint:   "return nil from the handler to skip the record"}
+	}
+	to, err := s.host.Target(ctx, target)
 	if err != nil {
 		return err
 	}

@@ -220,6 +220,9 @@ func (s *queueSender) compose(dying []queue.Dying) (frames []byte, n int, err er
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
 		rec, lane, err := logread.Record(r, dying[n].Offset)
 		switch {
+		// The record has been deleted, although its segment may remain. Its letter must not bring it back.
+		case s.source.isGroup() && dying[n].Offset < s.log.Start():
+			rec = protocol.Record{Headers: s.source.Unreadable(&dying[n], now)}
 		// Fail if the error may be temporary, or if another replica may have the message.
 		case err != nil && !logread.Unreadable(err), s.log.HandOverUnlessLost(dying[n].Offset, err):
 			return nil, 0, err
