@@ -114,6 +114,9 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	if refused == nil && len(b) < total {
 		return 0, nil
 	}
+	if refused == nil {
+		refused = c.mayRedriveRun(d, h, b[:total])
+	}
 	// Earlier SETTLEs of this handle are still batched, and must take effect before the run.
 	if d.settles > 0 {
 		c.applyBatches()
@@ -226,11 +229,6 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 	size := h.RunBytes()
 	if refused := d.mayWrite(); refused != nil {
 		return refused, false
-	}
-	if h.RunFlags()&protocol.RunRedrive != 0 {
-		if refused := c.mayRedrive(d.topic().Name()); refused != nil {
-			return refused, false
-		}
 	}
 	// Options.Refuse lets tests inject refusals.
 	if refuse := c.server.options.Refuse; refuse != nil {

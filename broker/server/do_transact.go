@@ -224,7 +224,7 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)
 		// A message that is addressed to one queue only needs the rights of a redrive too.
 		if err == nil && txn.Addressed(m.Shares[i].Frames) && !txn.RedrivenForAll(m.Shares[i].Frames) {
-			if refused := c.mayRedrive(m.Shares[i].Target.Topic); refused != nil {
+			if refused := c.mayRedrive(m.Shares[i].Target.Topic, m.Shares[i].Frames); refused != nil {
 				return refused
 			}
 		}

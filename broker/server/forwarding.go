@@ -115,6 +115,9 @@ func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, er
 	if more || refused == nil && len(b) < total {
 		return 0, nil
 	}
+	if refused == nil {
+		refused = c.mayRedriveRun(d, h, b[:total])
+	}
 	c.lastRun.Store(h.Offset())
 	if refused == nil {
 		c.cluster.Produce(d.route.remote, b[:total])

@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -80,6 +81,42 @@ func TestAPublisherCannotHideAMessageFromOtherReaders(t *testing.T) {
 		require.NoError(t, err)
 		require.Nil(t, publishToQueue("successor", letters, on(access.ResourceTopic, "failed", protocol.RightRead)))
 		require.Nil(t, publishToQueue("owner", letters, on(access.ResourceTopic, "*", protocol.RightAlter)))
+	})
+}
+
+func TestTheRightToRedriveToGroupsDoesNotCoverQueues(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		w := newDenyWorld(t)
+		spec := protocol.SubscriptionSpec{Name: "q", DeadLetter: "failed"}
+		_, err := w.root.CreateSubscription(t.Context(), "mine", spec, true)
+		require.NoError(t, err)
+		require.NoError(t, w.root.CommitGroup(t.Context(), "totals", "mine", map[uint32]uint64{0: 0}))
+		frame := func(mark func(*protocol.Prelude, string), name string) []byte {
+			var batch protocol.Batch
+			mark(&batch.Prelude, name)
+			require.NoError(t, batch.Add(nil, []byte("x"), nil))
+			return batch.Seal()
+		}
+		redrive := func(user string, frames ...[]byte) *protocol.Error {
+			p := w.withToken(user, []access.Rule{
+				on(access.ResourceTopic, "mine", protocol.RightWrite),
+				on(access.ResourceTopic, "mine.dlq", protocol.RightRead),
+				on(access.ResourceGroup, client.DeadLetterSubscription, protocol.RightRead),
+			})
+			handle := p.open("mine", 0).Handle
+			r := run(protocol.LevelDurable, handle, 1, slices.Concat(frames...))
+			protocol.HeaderOf(r).SetRunFlags(protocol.RunRedrive)
+			p.write(r)
+			_, refused := p.ack(handle)
+			return refused
+		}
+		toGroup := frame((*protocol.Prelude).RedriveToGroup, "totals")
+		toQueue := frame((*protocol.Prelude).RedriveOnlyFor, "q")
+		require.Nil(t, redrive("group", toGroup))
+		for _, refused := range []*protocol.Error{redrive("queue", toQueue), redrive("both", toGroup, toQueue)} {
+			require.NotNil(t, refused)
+			require.Equal(t, protocol.Denied, refused.Code)
+		}
 	})
 }
 
