@@ -73,6 +73,7 @@ type leaderRequest struct {
 	Death    jobs.Death          `json:"death,omitzero"`
 	Share    protocol.Run        `json:"share,omitzero"`
 	Source   backlog.ShareSource `json:"source,omitzero"`
+	Groups   []uint64            `json:"groups,omitempty"` // opAdmit: redrives.GroupTickets
 	Jobs     []jobwire.Link      `json:"jobs,omitempty"`
 	IDs      idSearch            `json:"ids,omitzero"`
 	frames   []byte

@@ -76,7 +76,7 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		}
 		return p.receive(ctx, &d)
 	case opAdmit:
-		return p.Admits(r.Share, r.Source)
+		return p.admitsShare(r.Share, r.Source, r.Groups)
 	}
 	p.Transactions().Release()
 	return nil

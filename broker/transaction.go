@@ -86,8 +86,8 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 }
 
 // admitShare refuses a share that its target partition would refuse as a publish, and sets the ID of the target topic.
-// If another node leads the target, it is asked only for what this node cannot check: room for delayed messages, and
-// max_backlog. ofFlow says that the messages are steps of a flow.
+// If another node leads the target, it is asked only for what this node cannot check: room for delayed messages,
+// max_backlog, and its groups. ofFlow says that the messages are steps of a flow.
 func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.ShareSource, ofFlow bool) error {
 	t, err := b.Topic(s.Target.Topic)
 	if err != nil {
@@ -104,23 +104,39 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 		check = p.CheckSteps
 	}
 	run, err := check(s.Frames)
+	var groups []uint64
 	if err == nil && txn.Addressed(s.Frames) {
+		groups = redrives.GroupTickets(s.Frames)
 		err = p.topic.checkAddressees(s.Frames)
 	}
 	switch {
 	case err != nil:
 		return err
 	case !remote:
-		return p.Admits(run, source)
-	// The share is delayed or subject to max_backlog, and only the target's leader knows whether there is room.
-	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.Unlimited():
+		return p.admitsShare(run, source, groups)
+	// Only the target's leader knows its groups, and whether it has room for a share that is delayed or subject to
+	// max_backlog.
+	case len(groups) > 0, run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.Unlimited():
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
 		// The leader needs only the run's counts and flags.
 		run.Bytes = nil
-		_, err = b.catalog.call(ctx, t, p.number, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run, Source: source})
+		ask := leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run, Source: source, Groups: groups}
+		_, err = b.catalog.call(ctx, t, p.number, &ask)
 	}
 	return err
+}
+
+// admitsShare makes the checks of a share that need its target's leader. groups has the tickets of the groups to which
+// it redrives letters.
+func (p *Partition) admitsShare(run protocol.Run, source backlog.ShareSource, groups []uint64) error {
+	if err := p.Admits(run, source); err != nil {
+		return err
+	}
+	if err := p.Groups().CheckRecipients(groups); err != nil {
+		return err
+	}
+	return p.Groups().CheckClassicRecipients(groups)
 }
 
 // relayHook is the function of BeforeRelay.

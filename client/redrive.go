@@ -156,7 +156,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.finished = make(chan struct{}, r.window)
 	r.producers, r.queues = make(map[producerKind]*Producer), make(map[[2]string]describedQueue)
 	r.queuesOfInto = sync.OnceValues(func() ([]describedQueue, error) { return r.listQueuesOfInto(ctx) })
-	r.groups = make(map[[2]string]error)
+	r.groups = make(map[groupInPartition]error)
 	r.keysInFlight = make(map[string]*Producer)
 	r.cancelled = jobtrack.NewRedriveChecker(c.link, time.Now)
 	r.full = &fullTopics{topics: make(map[string]fullTopic)}
@@ -210,7 +210,7 @@ type redrive struct {
 	targets      map[string]redriveTarget // by topic
 	producers    map[producerKind]*Producer
 	queues       map[[2]string]describedQueue // by topic and name
-	groups       map[[2]string]error          // by topic and name: the results of checkGroup
+	groups       map[groupInPartition]error   // the results of checkGroup
 	queuesOfInto func() ([]describedQueue, error)
 	keysInFlight map[string]*Producer // by key: the producer that sent the last copy with it
 	sent         uint64

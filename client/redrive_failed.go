@@ -26,7 +26,7 @@ func queueOfLetter(letter *Record) string {
 	return string(name)
 }
 
-// addressee is the queue or group that a copy is meant for. The broker either gives a queue its copy or refuses
+// addressee is the queue or group that a copy is meant for. The broker either gives it the copy or refuses
 // that, so the checks in this file only serve dry runs and advice. The zero value names no queue.
 type addressee struct {
 	mark protocol.RedriveMark
@@ -87,7 +87,7 @@ func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (ad
 		return r.addresseeInto(m, letter)
 	}
 	if group := groupOfLetter(letter); group != "" {
-		return addressee{mark: protocol.MarkOnlyGroup, name: group}, r.checkGroup(ctx, m.Topic, group)
+		return addressee{mark: protocol.MarkOnlyGroup, name: group}, r.checkGroup(ctx, m, group)
 	}
 	name := queueOfLetter(letter)
 	if name == "" {
@@ -129,7 +129,11 @@ func queueGone(topic, name string) error {
 }
 
 // explainRefusal adds the queue's name and advice to the broker's refusal of a copy whose queue was removed meanwhile.
+// For a group's copy it adds the group's name, of which the broker gets only a hash.
 func (r *redrive) explainRefusal(topic string, letter *Record, err error) error {
+	if group := groupOfLetter(letter); group != "" && r.o.Into == "" {
+		return fmt.Errorf("for group %q: %w", group, err)
+	}
 	found := rpc.UnknownQueue.Submatches(err)
 	if found == nil || found[1] != topic { // the dead-letter topic's own queue can be missing too
 		return err

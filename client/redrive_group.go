@@ -49,22 +49,34 @@ func groupOfLetter(letter *Record) string {
 	return string(name)
 }
 
-// checkGroup fails if a group no longer reads a topic, because its letter would be removed and never handled. The
-// result is cached.
-func (r *redrive) checkGroup(ctx context.Context, topic, group string) error {
-	key := [2]string{topic, group}
+// groupInPartition is what checkGroup asks about.
+type groupInPartition struct {
+	group, topic string
+	partition    uint32
+}
+
+// checkGroup predicts, in a dry run, that the broker refuses the copy m because a group no longer reads its partition.
+// Final answers are cached.
+func (r *redrive) checkGroup(ctx context.Context, m *Message, group string) error {
+	partition, chosen := m.Partition.Number()
+	if !r.o.DryRun || !chosen {
+		return nil
+	}
+	key := groupInPartition{group, m.Topic, partition}
 	if err, known := r.groups[key]; known {
 		return err
 	}
-	positions, err := r.c.Committed(ctx, group, topic)
+	positions, err := r.c.Committed(ctx, group, m.Topic, partition)
 	reads := func(p protocol.GroupStart) bool { return p.Committed != protocol.NoStop || p.Epoch != 0 }
 	switch {
 	case errors.Is(err, protocol.Denied): // a redrive needs no right on the group
 		err = nil
+	case err != nil && !isRefusal(err):
+		return err
 	case err == nil && !slices.ContainsFunc(positions, reads):
 		err = &protocol.Error{Code: protocol.UnknownSubscription,
-			Detail: fmt.Sprintf("topic %s has no group %q, which gave up this record", topic, group),
-			Hint:   fmt.Sprintf("start a member of that group, or give the record to all readers (--into %s)", topic)}
+			Detail: fmt.Sprintf("group %q, which gave up this record, no longer reads its partition", group),
+			Hint:   fmt.Sprintf("start a member of that group, or give the record to all readers (--into %s)", m.Topic)}
 	}
 	r.groups[key] = err
 	return err

@@ -366,3 +366,57 @@ func TestAGroupMakesNoLetterOfALetter(t *testing.T) {
 		require.Contains(s, s.groupActivity("of-t.dlq").Failing[0].Error, "has no dead-letter topic")
 	})
 }
+
+// requireLetterStays redrives the only letter of t in both ways, and expects an error with that text.
+func (s flowSite) requireLetterStays(why string) {
+	for _, atomic := range []bool{false, true} {
+		stats, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{Atomic: atomic})
+		require.ErrorContains(s, err, why)
+		require.ErrorContains(s, err, `"totals"`)
+		require.ErrorContains(s, err, "--into t")
+		require.EqualValues(s, 1, stats.Failed)
+		require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), 1)
+	}
+}
+
+// withGroupLetter runs a test after the group totals has made a letter in t, and its member has left.
+func withGroupLetter(t *testing.T, test func(s flowSite)) {
+	for _, nodes := range []int{1, 3} {
+		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
+			s.publishValues("t", "bad")
+			w := s.workGroup("totals", "t", client.Dead(errBadRecord))
+			w.take()
+			w.stop()
+			testenv.Sleep(time.Second)
+			test(s)
+		})
+	}
+}
+
+func TestTheBrokerRefusesTheCopyForADeletedGroup(t *testing.T) {
+	withGroupLetter(t, func(s flowSite) {
+		_, err := s.cl.DeleteGroup(s.Context(), "totals")
+		require.NoError(s, err)
+		s.requireLetterStays("the group that gave up this record no longer reads its partition")
+		_, err = s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{DryRun: true})
+		require.ErrorIs(s, err, protocol.UnknownSubscription)
+	})
+}
+
+func TestALetterStaysWhileAKafkaMemberWouldSkipItsCopy(t *testing.T) {
+	withGroupLetter(t, func(s flowSite) {
+		// The gateway joins for a Kafka member, and never subscribes in the group's name.
+		join := protocol.GroupJoin{Member: 7, SessionMillis: 60_000, Topics: []string{"t"}}
+		require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupJoin, "totals", &join, nil))
+		testenv.Sleep(5 * time.Second)
+		s.requireLetterStays("Kafka member")
+
+		testenv.Sleep(2 * time.Minute)
+		w := s.workGroup("totals", "t", nil)
+		defer w.stop()
+		w.take()
+		_, err := w.group.Redrive(s.Context(), client.RedriveOptions{})
+		require.NoError(s, err)
+		require.Equal(s, []string{"bad"}, w.take())
+	})
+}

@@ -13,9 +13,9 @@ import (
 // is told to skip it when it is appended, and again on replay. A redrive for all queues names the one that failed the job,
 // whose filter then lets it pass.
 
-// checkRedriven checks a publish that has dead letters redriven to a particular queue, and refuses it if
-// redrives.Topic.Admit does. The queue is named in a frame's ticket field, so other runs pass at once, and st may be
-// nil for them.
+// checkRedriven checks a publish that has dead letters redriven to a particular queue or group, and refuses it if that
+// would not get them. The addressee is named in a frame's ticket field, so other runs pass at once, and st may be nil
+// for them.
 func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil
@@ -24,6 +24,9 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 	topic := redrives.Topic{Name: p.topic.Name(), Compacts: p.partLog.Compacts(), Queues: st.queueNames, RequireLevel: p.topic.RequireLevel}
 	for i := range runs {
 		if err := topic.Admit(runs[i].Run.Bytes); err != nil {
+			return p.partLog.At(err)
+		}
+		if err := p.Groups().CheckRecipients(redrives.GroupTickets(runs[i].Run.Bytes)); err != nil {
 			return p.partLog.At(err)
 		}
 	}

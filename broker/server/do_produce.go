@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
@@ -150,6 +151,9 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	// Check that the keys belong to this partition. A redrive is exempt, because it returns messages to where they were.
 	if err == nil && h.RunFlags()&protocol.RunRedrive == 0 {
 		err = c.checkKeys(settings, d.part.Number(), whole.Bytes)
+	}
+	if err == nil && h.RunFlags()&protocol.RunRedrive != 0 {
+		err = d.part.Groups().CheckClassicRecipients(redrives.GroupTickets(whole.Bytes))
 	}
 	transactional := h.RunFlags()&rpc.RunTransactional != 0
 	// A transactional run is always made durable, because a lost suffix of the log would tear a committed transaction.

@@ -32,6 +32,7 @@ func (c *Commits) Claim(group string, epoch uint32, fence func(error)) (*Claim, 
 	if newest := ownerEpoch(c.table.Find(group)); newest != epoch {
 		return nil, c.log.At(fenced(group, epoch, newest))
 	}
+	c.noteClaimant(c.table.Find(group))
 	claim := &Claim{of: c, group: group, epoch: epoch, fenced: fence}
 	if c.claims == nil {
 		c.claims = make(map[string][]*Claim)
@@ -238,6 +239,7 @@ func (c *Commits) forget(group string, minIdle time.Duration) (index uint64, err
 	var fencedClaims []*Claim
 	if index, err = c.append(); err == nil {
 		delete(c.used, e)
+		delete(c.claimants, e)
 		c.dropMinimum(group, offset.None)
 		c.metadata.moved(group, offset.None)
 		c.pending.supersede(group)

@@ -3,6 +3,7 @@ package redrives
 import (
 	"fmt"
 	"iter"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,7 +41,7 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 	if mark == protocol.NotRedriven {
 		return nil
 	}
-	if mark == protocol.MarkOnlyGroup { // it is stored as it is, and waits for a group of that name
+	if mark == protocol.MarkOnlyGroup { // it is stored as it is; only its partition can check the group
 		return t.RequireLevel(meta.LevelGroupLetters)
 	}
 	addressee, numbered := prelude.RedrivenTo()
@@ -70,4 +71,17 @@ func (t Topic) markOnlyFor(f protocol.Frame, generation uint32) error {
 	}
 	f.SetTicket(flow.Recipient{Generation: generation, Hidden: notUpgraded == nil}.Ticket())
 	return nil
+}
+
+// GroupTickets returns the distinct tickets of the verified frames that are redriven to groups.
+func GroupTickets(frames []byte) (tickets []uint64) {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		if prelude := f.Prelude(); prelude.RedriveMark() == protocol.MarkOnlyGroup {
+			tickets = append(tickets, prelude.Ticket)
+		}
+	}
+	slices.Sort(tickets)
+	return slices.Compact(tickets)
 }

@@ -1,0 +1,78 @@
+package commits
+
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// This file refuses the copy of a dead letter that its group would not get, so that the letter stays. A copy names its
+// group only by a hash, in its ticket.
+
+// CheckRecipients refuses copies for a group that the partition does not know, or whose owner would skip them. A Kafka
+// fetch names no group, so a Kafka member is recognized as an owner that has made no Claim. Locks of the partition up
+// to that of the producers may be held.
+func (c *Groups) CheckRecipients(tickets []uint64) error {
+	for _, ticket := range tickets {
+		e := c.recipient(ticket)
+		if e == nil {
+			return &protocol.Error{Code: protocol.UnknownSubscription,
+				Detail: "the group that gave up this record no longer reads its partition",
+				Hint:   "start a member of that group, or " + c.intoAdvice()}
+		}
+		if c.hasOwnerWithoutClaim(e) {
+			return &protocol.Error{Code: protocol.BadRequest,
+				Detail: "the partition's owner is a Kafka member, which would skip the copy, or has not begun to read",
+				Hint:   "try again while the group has no Kafka members, or " + c.intoAdvice()}
+		}
+	}
+	return nil
+}
+
+// CheckClassicRecipients refuses copies for a running classic group, whose Kafka members are not recorded as owners. No
+// lock of the partition may be held.
+func (c *Groups) CheckClassicRecipients(tickets []uint64) error {
+	for _, ticket := range tickets {
+		if e := c.recipient(ticket); e != nil && c.CheckNotClassic(e.Group()) != nil {
+			return &protocol.Error{Code: protocol.BadRequest,
+				Detail: "the group has Kafka members, which would skip the copy",
+				Hint:   "try again while the group has no Kafka members, or " + c.intoAdvice()}
+		}
+	}
+	return nil
+}
+
+func (c *Groups) intoAdvice() string {
+	return fmt.Sprintf("give the record to all readers (--into %s)", c.partLog.Topic.Name())
+}
+
+// recipient returns the group that a ticket names, or nil if it has neither committed in nor owned the partition.
+func (c *Groups) recipient(ticket uint64) *offset.Entry {
+	prelude := protocol.Prelude{Flags: protocol.FlagTicket, Ticket: ticket}
+	for _, e := range c.Entries() {
+		if prelude.RedrivenToGroup(e.Group()) && c.Knows(e.Group()) {
+			return e
+		}
+	}
+	return nil
+}
+
+// hasOwnerWithoutClaim reports whether a member owns the partition, and has made no Claim since this node leads it.
+func (c *Commits) hasOwnerWithoutClaim(e *offset.Entry) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	owner := e.State().Owner
+	return owner.Member != 0 && c.claimants[e] != owner.Member
+}
+
+// noteClaimant records that the present owner of a group has made a Claim. e may be nil. The caller holds mu.
+func (c *Commits) noteClaimant(e *offset.Entry) {
+	if e == nil {
+		return
+	}
+	if c.claimants == nil {
+		c.claimants = make(map[*offset.Entry]uint64)
+	}
+	c.claimants[e] = e.State().Owner.Member
+}
