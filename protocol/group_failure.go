@@ -6,9 +6,13 @@ const (
 	MaxFailingError = 256 // bytes of a record's error
 )
 
-// FailingResume begins the error of a GroupFailure whose partition waits for an offset from the application's store,
-// and not for a record. The rest has the remedy.
-const FailingResume = "ResumeFrom: "
+// The kinds of GroupFailure.
+const (
+	FailingHandler = "handler" // the handler has returned an error
+	FailingDamage  = "damage"  // the record cannot be read
+	FailingLetter  = "letter"  // the handler has given up the record, and its dead letter was not stored
+	FailingResume  = "resume"  // the member has no usable offset from the application's store; the error has the remedy
+)
 
 // GroupFailing names the records that hold up a member's partitions, for GROUP_ACTIVITY and HEALTH. It replaces the
 // member's last list. The coordinator keeps the list in memory while the membership lasts, so the member repeats it
@@ -29,6 +33,10 @@ type GroupFailure struct {
 	Attempts  uint32
 	AgeMillis uint64 // since the first failure
 	Error     string // of the last attempt; the broker keeps 256 bytes
+
+	Kind       string // handler, damage, letter (it was not stored) or resume (the member has no usable offset)
+	SkipTo     uint64 // the offset after the record, or after the damage
+	OwnOffsets bool   // the application stores the offsets, so a seek does not move the member
 }
 
 // GroupDeadLetter stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic.

@@ -913,6 +913,9 @@ func (m *GroupFailing) appendTo(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint32(dst, itemI.Attempts)
 		dst = binary.BigEndian.AppendUint64(dst, itemI.AgeMillis)
 		dst = AppendStr(dst, itemI.Error)
+		dst = AppendStr(dst, itemI.Kind)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.SkipTo)
+		dst = append(dst, bit.Of[uint8](itemI.OwnOffsets))
 	}
 	return dst
 }
@@ -920,7 +923,7 @@ func (m *GroupFailing) appendTo(dst []byte) []byte {
 func (m *GroupFailing) decode(r *cursor) {
 	*m = GroupFailing{}
 	m.Member = r.u64()
-	if n := r.count(MaxGroupFailing, 32); n > cap(m.Items) {
+	if n := r.count(MaxGroupFailing, 43); n > cap(m.Items) {
 		m.Items = make([]GroupFailure, n)
 	} else {
 		m.Items = m.Items[:n]
@@ -934,6 +937,9 @@ func (m *GroupFailing) decode(r *cursor) {
 		itemI.Attempts = r.u32()
 		itemI.AgeMillis = r.u64()
 		itemI.Error = r.str()
+		itemI.Kind = r.str()
+		itemI.SkipTo = r.u64()
+		itemI.OwnOffsets = r.u8() != 0
 	}
 }
 

@@ -2,6 +2,7 @@ package integrationtest
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
@@ -21,6 +22,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/protocol/kafkawire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -63,8 +66,10 @@ func (w *groupWorker) handle(_ context.Context, records []*client.Record) error 
 }
 
 // take returns the values that are handled until some seconds from now.
-func (w *groupWorker) take() []string {
-	testenv.Sleep(10 * time.Second)
+func (w *groupWorker) take() []string { return w.takeAfter(10 * time.Second) }
+
+func (w *groupWorker) takeAfter(d time.Duration) []string {
+	testenv.Sleep(d)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	handled := w.handled
@@ -357,13 +362,16 @@ func TestAGroupMakesNoLetterOfALetter(t *testing.T) {
 	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
 		s.publishValues("t", "bad")
 		for _, topic := range []string{"t", "t.dlq"} {
-			w := s.workGroup("of-"+topic, topic, client.Dead(errBadRecord))
+			w := s.workGroup("of-"+topic, topic, client.Dead(errors.New(strings.Repeat("long ", 200))))
 			defer w.stop()
 			w.take()
 		}
 		_, err := s.cl.DescribeTopic(s.Context(), "t.dlq.dlq")
 		require.ErrorIs(s, err, protocol.UnknownTopic)
 		require.Contains(s, s.groupActivity("of-t.dlq").Failing[0].Error, "has no dead-letter topic")
+		diagnosis := s.groupActivity("of-t.dlq").Diagnosis
+		require.Contains(s, diagnosis, "has no dead-letter topic")
+		require.NotContains(s, diagnosis, "client.Dead")
 	})
 }
 
@@ -418,5 +426,75 @@ func TestALetterStaysWhileAKafkaMemberWouldSkipItsCopy(t *testing.T) {
 		_, err := w.group.Redrive(s.Context(), client.RedriveOptions{})
 		require.NoError(s, err)
 		require.Equal(s, []string{"bad"}, w.take())
+	})
+}
+
+func TestALetterWithoutALeaderDoesNotKeepStoppingOtherPartitions(t *testing.T) {
+	onFlowSite(t, 3, client.Prefetch(1), func(s flowSite) {
+		for _, topic := range []string{"u", "u.dlq"} {
+			replicas := protocol.Setting{ID: protocol.SettingReplicas, Value: 3}
+			if topic == "u.dlq" {
+				replicas.Value = 1
+			}
+			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}, replicas}
+			_, err := s.cl.CreateTopic(s.Context(), topic, settings, false)
+			require.NoError(s, err)
+		}
+		s.Settle()
+		lost := s.Leader("u.dlq", 0)
+		lost.Kill()
+		testenv.Sleep(30 * time.Second)
+		w := s.workGroup("totals", "u", client.Dead(errBadRecord))
+		defer w.stop()
+		s.enqueue("u", client.Message{Partition: client.Partition(0), Value: []byte("bad")})
+		w.take()
+		for range 20 {
+			s.enqueue("u", client.Message{Partition: client.Partition(1), Value: []byte("good")})
+			require.Equal(s, []string{"good"}, w.takeAfter(time.Second))
+		}
+		require.Equal(s, protocol.FailingLetter, s.groupActivity("totals").Failing[0].Kind)
+
+		lost.Start()
+		testenv.Sleep(time.Minute)
+		require.Empty(s, s.groupActivity("totals").Failing)
+	})
+}
+
+func TestARedriveToAGroupNeedsOnlyThePartitionOfItsCopy(t *testing.T) {
+	onFlowSite(t, 3, client.Prefetch(1), func(s flowSite) {
+		for topic, replicas := range map[string]uint64{"u": 1, "u.dlq": 3} {
+			settings := protocol.TopicSettings{
+				{ID: protocol.SettingPartitions, Value: 3}, {ID: protocol.SettingReplicas, Value: replicas},
+			}
+			_, err := s.cl.CreateTopic(s.Context(), topic, settings, false)
+			require.NoError(s, err)
+		}
+		s.Settle()
+		s.enqueue("u", client.Message{Partition: client.Partition(0), Value: []byte("bad")})
+		w := s.workGroup("totals", "u", client.Dead(errBadRecord))
+		w.take()
+		w.stop()
+		require.NotSame(s, s.Leader("u", 0), s.Leader("u", 1))
+		s.Leader("u", 1).Kill()
+		testenv.Sleep(30 * time.Second)
+		for _, dryRun := range []bool{true, false} {
+			stats, err := s.cl.Redrive(s.Context(), "u.dlq", client.RedriveOptions{DryRun: dryRun})
+			require.NoError(s, err)
+			require.EqualValues(s, 1, stats.Redriven)
+		}
+	})
+}
+
+func TestALetterStaysWhileItsGroupHasClassicMembers(t *testing.T) {
+	withGroupLetter(t, func(s flowSite) {
+		joining := kafkawire.Joining{Type: "consumer", Session: time.Minute, Rebalance: time.Minute}
+		joining.Topics, joining.Protocols = []string{"t"}, []kafkawire.Protocol{{Name: "own"}}
+		join := kafkawire.GroupCall{Verb: kafkawire.Join, Caller: kafkawire.Caller{Member: 1}, Joining: &joining}
+		request, err := json.Marshal(join)
+		require.NoError(s, err)
+		part := txn.Part{Total: uint32(len(request)), Data: request}
+		require.NoError(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupCall, "totals", &part, &txn.Part{}))
+		testenv.Sleep(5 * time.Second)
+		s.requireLetterStays("the group has Kafka members")
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/display"
@@ -22,6 +21,10 @@ type FailingRecord struct {
 	Attempts  uint32    `json:"attempts"`
 	Since     time.Time `json:"since" doc:"The first failure."`
 	Error     string    `json:"error,omitzero" doc:"Of the last attempt. Absent if the user may not read the topic."`
+
+	Kind       string `json:"kind" doc:"What has failed: handler, damage, letter or resume."`
+	SkipTo     uint64 `json:"skip_to" doc:"The offset after the record, or after the damage."`
+	OwnOffsets bool   `json:"own_offsets,omitzero" doc:"The application stores the offsets, so a seek has no effect."`
 }
 
 // Address returns where the record is.
@@ -37,8 +40,9 @@ func LongestFailingFirst(a, b FailingRecord) int {
 // Describe says what holds up a group and what to do, as the rest of a sentence about the group or its handler.
 // others is the number of further partitions that are held up.
 func (r *FailingRecord) Describe(group string, others int) string {
-	if strings.HasPrefix(r.Error, protocol.FailingResume) { // no record is at fault, so none must be skipped
-		text := fmt.Sprintf("gets no records of %s/%d because of %q", r.Topic, r.Partition, r.Error)
+	if r.Kind == protocol.FailingResume { // no record is at fault, so none must be skipped
+		text := fmt.Sprintf("gets no records of %s/%d because of ", r.Topic, r.Partition)
+		text += fmt.Sprintf("%q", cmp.Or(r.Error, "ResumeFrom"))
 		if others > 0 {
 			text += ", and is held up in " + display.Count(others, "other partition")
 		}
@@ -46,15 +50,33 @@ func (r *FailingRecord) Describe(group string, others int) string {
 	}
 	text := fmt.Sprintf("has failed %s on %s", display.Count(r.Attempts, "time"), r.Address())
 	if r.Error != "" {
-		text += fmt.Sprintf(" with %q", display.Clip(r.Error, 120))
+		text += fmt.Sprintf(" with %q", display.Clip(r.Error, protocol.MaxFailingError))
 	}
 	text += ", which holds up that partition"
 	if others > 0 {
 		text += ", and fails in " + display.Count(others, "other partition")
 	}
-	return text + fmt.Sprintf("; fix the handler, make it return client.Dead, or skip the record with "+
-		"millrace groups seek %s %s/%d --to %d; with ResumeFrom, store that offset instead",
-		display.ShellWord(group), r.Topic, r.Partition, r.Offset+1)
+	return text + "; " + r.remedy() + ", or " + r.skipAdvice(group)
+}
+
+// remedy says how the partition can continue without losing the record.
+func (r *FailingRecord) remedy() string {
+	switch r.Kind {
+	case protocol.FailingDamage:
+		return "repair the partition's log"
+	case protocol.FailingLetter:
+		return "find out why its dead letter is not stored, fix the handler"
+	}
+	return "fix the handler, make it return client.Dead"
+}
+
+// skipAdvice says how to move the group past the record.
+func (r *FailingRecord) skipAdvice(group string) string {
+	if r.OwnOffsets {
+		return fmt.Sprintf("skip the record by storing the offset %d where ResumeFrom reads it", r.SkipTo)
+	}
+	return fmt.Sprintf("skip the record with millrace groups seek %s %s/%d --to %d",
+		display.ShellWord(group), r.Topic, r.Partition, r.SkipTo)
 }
 
 // NoteFailing adds the records that hold up the group's partitions. They become its diagnosis, unless an outage is.

@@ -1373,6 +1373,9 @@ var Messages = []MessageSpec{
 			{"attempts", "u32", "", "", nil},
 			{"ageMillis", "u64", "", "since the first failure", nil},
 			{"error", "str", "", "of the last attempt; the broker keeps 256 bytes", nil},
+			{"kind", "str", "", "handler, damage, letter (it was not stored) or resume (the member has no usable offset)", nil},
+			{"skipTo", "u64", "", "the offset after the record, or after the damage", nil},
+			{"ownOffsets", "u8", "bool", "the application stores the offsets, so a seek does not move the member", nil},
 		}},
 	}},
 	{"GroupDeadLetter", "stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic. It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition", []MessageField{

@@ -37,6 +37,7 @@ func (k *Membership) Failing(m *protocol.GroupFailing) error {
 			list = append(list, failure{grant, activity.FailingRecord{
 				Topic: it.Topic, Partition: it.Partition, Offset: it.Offset, Attempts: it.Attempts,
 				Since: now.Add(-age).Truncate(time.Second), Error: strings.Clone(text),
+				Kind: knownKind(it.Kind), SkipTo: it.SkipTo, OwnOffsets: it.OwnOffsets,
 			}})
 		}
 		if g.failing == nil {
@@ -45,6 +46,16 @@ func (k *Membership) Failing(m *protocol.GroupFailing) error {
 		g.failing[k] = list
 		return nil, nil
 	})
+}
+
+// knownKind returns the constant for a reported kind of failure, so that no text of the member is kept.
+func knownKind(reported string) string {
+	for _, kind := range []string{protocol.FailingDamage, protocol.FailingLetter, protocol.FailingResume} {
+		if kind == reported {
+			return kind
+		}
+	}
+	return protocol.FailingHandler
 }
 
 // pruneFailing forgets the empty lists, and those of memberships that have ended; mu is held.

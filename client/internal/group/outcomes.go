@@ -11,14 +11,28 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // This file tells the broker what became of records that the handler of Work cannot handle. Work calls noteHoldUp and
 // storeDeadLetter between calls of the handler, with no lock held.
 
-// letterPatience bounds the wait for a dead letter, during which the member's other partitions wait too.
-const letterPatience = 5 * time.Second
+// These bound the wait for a dead letter, during which the member's other partitions wait too.
+const (
+	letterPatience = 5 * time.Second        // enough for a failover
+	repeatPatience = 250 * time.Millisecond // after the record's letter has failed once
+)
+
+// patientEvery says how seldom a repeat gets letterPatience, so that a broker that is only slow can answer it too.
+const patientEvery = 20
+
+// holdUpCause is why a claim cannot continue.
+type holdUpCause struct {
+	kind   string // see protocol.GroupFailure
+	skipTo uint64
+	err    error
+}
 
 // failure is a record that holds up a claim.
 type failure struct {
@@ -26,6 +40,8 @@ type failure struct {
 	attempts int
 	since    int64
 	text     string
+	kind     string
+	skipTo   uint64
 }
 
 func millisSince(then, now int64) uint64 { return uint64(time.Duration(now - then).Milliseconds()) }
@@ -33,11 +49,16 @@ func millisSince(then, now int64) uint64 { return uint64(time.Duration(now - the
 // noteHoldUp is called each time that the record at offset has failed alone or could not be read, with the number of
 // such attempts. When it no longer holds up the claim, cause is nil. There is no such last call if the member gives up
 // or loses the claim first. It must not block.
-func (m *Member) noteHoldUp(c *claim, offset uint64, attempts int, cause error) {
+func (m *Member) noteHoldUp(c *claim, offset uint64, attempts int, cause *holdUpCause) {
 	var next *failure
 	if cause != nil {
-		text := queue.Shorten(queue.ReasonOf(cause), protocol.MaxFailingError)
+		text := queue.ReasonOf(cause.err)
+		if cause.kind == protocol.FailingLetter { // it begins with the broker's refusal, which must stay whole
+			text = display.Clip(text, protocol.MaxFailingError)
+		}
+		text = queue.Shorten(text, protocol.MaxFailingError)
 		next = &failure{offset: offset, attempts: attempts, since: m.failingSince(c, offset), text: text}
+		next.kind, next.skipTo = cause.kind, cause.skipTo
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -87,6 +108,7 @@ func (m *Member) failures(now int64) (list []protocol.GroupFailure) {
 			list = append(list, protocol.GroupFailure{
 				Topic: c.topic, Partition: c.partition, Epoch: c.epoch, Offset: f.offset,
 				Attempts: uint32(f.attempts), AgeMillis: millisSince(f.since, max(now, f.since)), Error: f.text,
+				Kind: f.kind, SkipTo: f.skipTo, OwnOffsets: m.cfg.Load != nil,
 			})
 		}
 	}
@@ -103,7 +125,12 @@ func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, 
 		AgeMillis: millisSince(since, m.now()), Holder: cmp.Or(m.cfg.Instance, m.peer.Name),
 		Error: queue.ReasonOf(cause),
 	}
-	ctx, cancel := context.WithTimeout(ctx, letterPatience)
+	patience := letterPatience
+	repeats := m.letterFailed(c, r.Offset) && attempts%patientEvery != 0
+	if repeats {
+		patience = repeatPatience
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	backoff := m.peer.NewBackoff()
 	for {
@@ -111,10 +138,17 @@ func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, 
 		if errors.Is(err, protocol.Unsupported) {
 			return fmt.Errorf("every broker must have finished the upgrade to 0.10.0: %w", err)
 		}
-		if err == nil || !wire.Retriable(err) || !m.peer.Pause(ctx, backoff.Next()) {
+		if err == nil || repeats || !wire.Retriable(err) || !m.peer.Pause(ctx, backoff.Next()) {
 			return err
 		}
 	}
+}
+
+// letterFailed reports whether the last attempt at the record at offset ended without its dead letter being stored.
+func (m *Member) letterFailed(c *claim, offset uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return c.failure != nil && c.failure.offset == offset && c.failure.kind == protocol.FailingLetter
 }
 
 // sendDeadLetter makes one attempt. The broker copies the record from its log, so the request has only its address.

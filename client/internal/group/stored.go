@@ -87,7 +87,7 @@ func (m *Member) failLoad(c *claim, took time.Duration, cause error) {
 	m.mu.Unlock()
 	queue.VisibleLog(m.peer).Error("millrace: the group has no usable stored offset, and the partition waits",
 		"group", m.cfg.Group, "partition", c.name(), "attempts", t.attempts, "err", cause)
-	m.noteHoldUp(c, offset, t.attempts, fmt.Errorf("%s%w", protocol.FailingResume, cause))
+	m.noteHoldUp(c, offset, t.attempts, &holdUpCause{protocol.FailingResume, 0, fmt.Errorf("ResumeFrom: %w", cause)})
 }
 
 // awaitingLoad lists the claims whose offsets must be loaded, in the order in which they are due.

@@ -116,13 +116,16 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 		w.narrow()
 		return
 	}
+	kind := protocol.FailingHandler
 	if dead && !c.trouble.hasLetter(first.Offset) {
 		refusal := m.storeDeadLetter(ctx, c, first, c.trouble.attemptsAt(first.Offset)+1, err)
 		if refusal == nil {
 			w.passLetter(ctx, first, err)
 			return
 		}
-		err = fmt.Errorf("%w; its dead letter was not stored: %w", err, refusal)
+		// The refusal comes first, because a long text is shortened.
+		err = fmt.Errorf("its dead letter was not stored: %w; the handler returned: %w", refusal, err)
+		kind = protocol.FailingLetter
 	}
 	w.pacerOf(c).fail(m.now())
 	if !alone && c.trouble.isolated() {
@@ -135,7 +138,7 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 	case queue.IsPostponed(err):
 		w.delay(minCallPause)
 	case alone:
-		w.holdUp(c, first.Offset, err)
+		w.holdUp(c, first.Offset, &holdUpCause{kind, first.Offset + uint64(first.Span), err})
 		if chosen && !dead {
 			w.delay(delay)
 		}
@@ -189,7 +192,7 @@ func (w *worker) delay(d time.Duration) {
 }
 
 // holdUp reports that a claim cannot get past offset, and delays its next attempt.
-func (w *worker) holdUp(c *claim, offset uint64, cause error) {
+func (w *worker) holdUp(c *claim, offset uint64, cause *holdUpCause) {
 	m, t := w.m, &c.trouble
 	if t.attemptsAt(offset) == 0 {
 		t.offset, t.attempts, t.backoff = offset, 0, wire.NewBackoff(minRecordPause, maxRecordPause)
@@ -201,7 +204,7 @@ func (w *worker) holdUp(c *claim, offset uint64, cause error) {
 	c.loadDue = m.cfg.Load != nil // an operator skips the record by storing a later offset
 	m.mu.Unlock()
 	queue.VisibleLog(m.peer).Error("millrace: a record holds up its partition, and is tried again",
-		"group", m.cfg.Group, "partition", c.name(), "offset", offset, "attempts", t.attempts, "err", cause)
+		"group", m.cfg.Group, "partition", c.name(), "offset", offset, "attempts", t.attempts, "err", cause.err)
 	m.noteHoldUp(c, offset, t.attempts, cause)
 }
 
@@ -220,7 +223,7 @@ func (w *worker) handleFault(c *claim, fault error) {
 		}
 		return
 	}
-	w.holdUp(c, damage.From, fault)
+	w.holdUp(c, damage.From, &holdUpCause{protocol.FailingDamage, damage.To, fault})
 	c.damage = wire.Damage{}
 	m.mu.Lock()
 	defer m.mu.Unlock()

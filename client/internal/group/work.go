@@ -218,7 +218,7 @@ func (w *worker) takeFrom(c *claim) error {
 	m.settle(b)
 	m.send()
 	if damage != nil {
-		w.holdUp(c, b.End(), damage)
+		w.holdUp(c, b.End(), &holdUpCause{protocol.FailingDamage, damage.To, damage})
 	}
 	concurrent.Wake(m.available) // more may wait behind the batch
 	return nil
@@ -226,7 +226,7 @@ func (w *worker) takeFrom(c *claim) error {
 
 // decode adds records of b to the call, until that has limit records or maxCallBytes, and ends b after them. It also
 // ends b before a frame with malformed records, and returns the error for that.
-func (w *worker) decode(b *Batch, limit int) (damage error) {
+func (w *worker) decode(b *Batch, limit int) (damage *wire.CorruptError) {
 	c, store := b.claim, &w.m.records
 	first, whole := b.first, b.End()
 	end := whole
