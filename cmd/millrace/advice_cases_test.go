@@ -19,6 +19,8 @@ import (
 
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
+	"by storing the offset %d":                "TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition",
+	"make it return client.Dead":              "TestAGroupsFailuresOutlastTheLossOfEachNode",
 	"cancel the leased jobs, or withdraw":     "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	" with %s":                                "TestARewindBehindALongJobIsReportedAndWithdrawn",
 	"rewind %s %s --withdraw":                 "TestARewindBehindALongJobIsReportedAndWithdrawn",
@@ -39,6 +41,9 @@ var exemptAdvice = map[string][]string{
 	"it names a command that changes nothing, in a state that needs a fault or load": {
 		"and cannot read the topic's older messages", "which cannot read or write the log",
 		"is stalled: no job has finished since", "these counts may be incomplete",
+	},
+	"it needs a fault, and names no command": {
+		"repair the partition's log", "find out why its dead letter is not stored",
 	},
 	"it only says to wait":             {"let them be written"},
 	"it needs damage in every replica": {"if no replica can read them", "so there is no sound copy"},

@@ -27,7 +27,7 @@ func (u *user) failsInGroup(verdict error, meanwhile func()) {
 }
 
 var groupAdvice = []adviceCase{
-	{"or skip the record with millrace groups seek", func(u *user) {
+	{"skip the record with millrace groups seek", func(u *user) {
 		u.run("produce t bad good")
 		u.failsInGroup(errors.New("broken"), func() {
 			require.Regexp(u, `t/0@0 +\d+ .* ago +broken`, u.run("groups show 'my g'"))

@@ -143,8 +143,8 @@ var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters t
 		"queues, groups and readers do not get it. With --into, it is a new message for all that read that topic.\nThe header "+
 		"x-redriven counts its redrives. The letter is removed once the new message is durable. It stays if the queue that "+
 		"failed it would not get that message or, with --into, if none of that topic's queues would.\n"+
-		"A Kafka consumer skips a message that is only for its group, so a group's letter stays while one owns the partition. "+
-		"If Kafka consumers will read for that group later, use --into.",
+		"A Kafka consumer skips a message that is only for its group, so a group's letter stays while one owns "+
+		"the partition. If Kafka consumers will read for that group later, use --into.",
 	"millrace dlq redrive emails --reason 'exit' --dry-run # show what would be redriven\n"+
 		"millrace dlq redrive emails --queue mailer --limit 1 --yes # one letter of one queue\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)

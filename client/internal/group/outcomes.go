@@ -138,6 +138,9 @@ func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, 
 		if errors.Is(err, protocol.Unsupported) {
 			return fmt.Errorf("every broker must have finished the upgrade to 0.10.0: %w", err)
 		}
+		if errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("no answer in time, as when the dead-letter partition has no leader: %w", err)
+		}
 		if err == nil || repeats || !wire.Retriable(err) || !m.peer.Pause(ctx, backoff.Next()) {
 			return err
 		}
