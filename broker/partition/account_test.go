@@ -22,7 +22,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 		"acked": activity.JobAcked, "dead": activity.JobDead, "expired": activity.JobExpired,
 		"delayed": activity.DelayedBatches, "cancelled": activity.JobCancelled, "waiting": activity.Callbacks,
 		// queue.KeyWaits
-		"atlimit": activity.WaitsForKey, "quiet": activity.WaitsForQuiet,
+		"atlimit": activity.WaitsForKey, "quiet": activity.WaitsForQuiet, "atrate": activity.WaitsForRate,
 		// activity.Rates
 		"published": activity.Stored, "failed": activity.DeliveryFailed, "lost": activity.LeaseLost, "snoozed": activity.DeliverySnoozed,
 		"released": activity.DeliveryReleased, "withdrawn": activity.JobPurged, "superseded": activity.JobReplaced, "damaged": activity.JobDead,
@@ -37,7 +37,8 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 	}
 	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
 		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors mergedsegments transactions transactionrepeats relayerrors
-		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes`)
+		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes
+		keysatrate`)
 
 	var names []string
 	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[env.Counts]()} {

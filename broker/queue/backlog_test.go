@@ -69,7 +69,7 @@ func TestFloodOfOneKeyTakesLittleMemory(t *testing.T) {
 		q.SetKeyMemory(16 << 10)
 		q.publish(slices.Repeat([]uint64{1}, flood)...)
 		q.publish(2)
-		ahead := max(1, q.c.KeyInFlight)
+		ahead := max(1, int(q.c.KeyInFlight))
 		require.Len(t, q.take(ahead), ahead, name)
 		require.Equal(t, []uint64{flood}, q.take(1), name)
 		require.Zero(t, q.Suspended(), name)

@@ -15,8 +15,8 @@ type Config struct {
 	Seed             uint64 // seed of the jitter
 	MaxInFlight      int    // limit on leased messages
 	ConsumerInFlight int    // limit on the messages leased to one consumer
-	Jitter           uint32 // percent by which a retry delay may be shortened at random, 0 to 100
 	MaxAttempts      uint16 // deliveries before a message dies; 0 = no limit
+	Jitter           uint8  // percent by which a retry delay may be shortened at random, 0 to 100
 	Ordered          bool   // at most one message of a key is leased, retrying or dying at a time, but see Filter.KeyBatches
 	Strict           bool   // a lower lane waits while a higher one has messages
 	DeadLetters      bool   // dead messages stay dying until their dead letter is durable
@@ -28,7 +28,7 @@ type Config struct {
 
 	Fair        bool          // keys take turns
 	Latest      bool          // a message replaces the older ready messages of its key
-	KeyInFlight int           // limit on the leased, retrying or dying messages of a key; 0 = none
+	KeyInFlight int32         // limit on the leased, retrying or dying messages of a key; 0 = none
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
 	KeyInterval time.Duration // the time between two deliveries of a key, apart from a short burst; 0 = no rate
 }
@@ -44,12 +44,12 @@ func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 	ms := func(id protocol.SettingID) int64 { return int64(s.Get(id)) * int64(time.Millisecond) }
 	return Config{
 		Visibility: ms(protocol.SettingVisibility), BackoffMin: ms(protocol.SettingBackoffMin), BackoffMax: ms(protocol.SettingBackoffMax),
-		Jitter: uint32(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: uint16(s.Get(protocol.SettingMaxAttempts)),
+		Jitter: uint8(s.Get(protocol.SettingBackoffJitter)), MaxAttempts: uint16(s.Get(protocol.SettingMaxAttempts)),
 		MaxInFlight: int(s.Get(protocol.SettingMaxInFlight)), ConsumerInFlight: int(s.Get(protocol.SettingConsumerInFlight)),
 		Ordered: s.Get(protocol.SettingOrdered) != 0, Strict: s.Get(protocol.SettingStrictLanes) != 0,
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
-		KeyInFlight: int(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
+		KeyInFlight: int32(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
 		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop,
 		KeyInterval: intervalOf(s.Get(protocol.SettingKeyRate)),
 	}
@@ -96,7 +96,7 @@ func (r keyRules) holdingStates() pieceState {
 // keyRules derives the rules for keys from the settings. Ordered is a limit of one message per key, and a retry always
 // keeps its key then, because a later message would otherwise overtake it.
 func (c *Config) keyRules() keyRules {
-	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, interval: c.KeyInterval, fair: c.Fair, latest: c.Latest}
+	rules := keyRules{limit: int(c.KeyInFlight), quiet: c.Quiet, interval: c.KeyInterval, fair: c.Fair, latest: c.Latest}
 	if c.Ordered {
 		rules.limit = 1
 	} else if c.KeyInFlight != 0 {

@@ -170,7 +170,7 @@ func TestNoKeyExceedsItsRateAndNoneWaitsNeedlessly(t *testing.T) {
 		interval := []time.Duration{70 * time.Millisecond, 500 * time.Millisecond, 3 * time.Second}[r.IntN(3)]
 		var priorities Priorities
 		q := newKeyed(t, func(c *Config) {
-			c.KeyInterval, c.Fair, c.KeyInFlight = interval, r.IntN(2) == 0, r.IntN(3)
+			c.KeyInterval, c.Fair, c.KeyInFlight = interval, r.IntN(2) == 0, int32(r.IntN(3))
 			c.MaxAttempts, c.BackoffMin, c.BackoffMax = 0, 0, 0
 		})
 		q.Queue = priorities.New(1, 0, q.c)

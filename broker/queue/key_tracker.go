@@ -57,13 +57,13 @@ type keyState struct {
 	locks     int
 	lent      int         // how many of the locks are those of keyTracker.lenders
 	waitLists []*waitList // none is empty
-	atRate    bool        // it counts in keyScheduler.keysAtRate
+	atRate    bool        // it counts in keyScheduler.keysAtRate; it shares a word with the flags below
 
 	// With Config.Latest. Times are ns since 1970.
-	newest      []arrival // the waiting and held messages that no other replaces, by offset
-	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	typed       bool      // one of its messages has had a type
 	hadRedrive  bool      // one of its messages was redriven
+	newest      []arrival // the waiting and held messages that no other replaces, by offset
+	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	unchecked   int       // its messages in keyScheduler.unchecked
 
 	redriven      int    // how many in newest are redriven; only a key with types has such entries

@@ -10,7 +10,7 @@ import (
 
 func TestALentKeyKeepsItsLimitAndCountsAsLeasable(t *testing.T) {
 	for _, limit := range []int{1, 2} {
-		q := newKeyed(t, func(c *Config) { c.KeyInFlight = limit })
+		q := newKeyed(t, func(c *Config) { c.KeyInFlight = int32(limit) })
 		leasable := func() bool {
 			ready, _ := q.Leasable(1)
 			return ready != [protocol.Lanes]uint64{}

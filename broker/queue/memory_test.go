@@ -74,6 +74,7 @@ func TestMemoryOfTenMillionHalfAckedMessagesIsFourMiB(t *testing.T) {
 func TestMemoryOfIdleQueueIsAtMost512Bytes(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		require.LessOrEqual(t, unsafe.Sizeof(Queue{}), uintptr(512))
+		require.LessOrEqual(t, unsafe.Sizeof(keyState{}), uintptr(112), "the next size class of the allocator is 128")
 		if raceEnabled {
 			return // the race detector has memory of its own
 		}

@@ -45,7 +45,7 @@ func TestPreferredMessagesGoFirstWithinTheLimitsOfTheirKeys(t *testing.T) {
 	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 300 {
 		q := newKeyed(t, func(c *Config) {
-			c.Fair, c.Strict, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, r.IntN(3), 0
+			c.Fair, c.Strict, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, int32(r.IntN(3)), 0
 			c.Ordered = c.KeyInFlight == 1
 		})
 		q.steps = r.IntN(6)
@@ -60,7 +60,7 @@ func TestPreferredMessagesGoFirstWithinTheLimitsOfTheirKeys(t *testing.T) {
 		var running []uint64
 		held := map[uint64]int{}
 		keyHasRoom := func(offset uint64) bool {
-			return q.keys[offset] == 0 || q.c.KeyInFlight == 0 || held[q.keys[offset]] < q.c.KeyInFlight
+			return q.keys[offset] == 0 || q.c.KeyInFlight == 0 || held[q.keys[offset]] < int(q.c.KeyInFlight)
 		}
 		firstPreferred := func() []uint64 {
 			for _, s := range preferred {
@@ -177,7 +177,7 @@ func TestTheSearchForPreferredMessagesCountsAsMemoryForKeys(t *testing.T) {
 func TestDistantPreferredMessagesGoFirstInTheOrderOfTheirKeys(t *testing.T) {
 	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	changeRules := func(c *Config) {
-		c.Fair, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(3), 0
+		c.Fair, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, int32(r.IntN(3)), 0
 		c.Ordered = c.KeyInFlight == 1
 	}
 	for range 30 {
@@ -201,7 +201,7 @@ func TestDistantPreferredMessagesGoFirstInTheOrderOfTheirKeys(t *testing.T) {
 			oldest := map[uint64]uint64{} // of each key with room
 			for offset := q.End() - 1; offset >= 10; offset-- {
 				key := q.keys[offset]
-				hasRoom := key == 0 || q.c.KeyInFlight == 0 || held[key] < q.c.KeyInFlight
+				hasRoom := key == 0 || q.c.KeyInFlight == 0 || held[key] < int(q.c.KeyInFlight)
 				if hasRoom && q.State(offset) == protocol.StateReady {
 					oldest[key] = offset
 				}

@@ -24,7 +24,7 @@ func (q *keyedQueue) beginLongReading(steps int) {
 
 func TestFairQueueFillsEveryRequestDuringALongReading(t *testing.T) {
 	for _, limit := range []int{0, 1} {
-		q := newKeyed(t, func(c *Config) { c.Fair, c.KeyInFlight = true, limit })
+		q := newKeyed(t, func(c *Config) { c.Fair, c.KeyInFlight = true, int32(limit) })
 		q.publish(slices.Repeat([]uint64{1, 2, 3, 4}, 100)...)
 		q.publish(5)
 		for _, offset := range q.take(5) {

@@ -140,7 +140,7 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 	r := rand.New(rand.NewPCG(soak.Seed(t), 0))
 	for range 200 {
 		q := newKeyed(t, func(c *Config) {
-			c.Fair, c.Latest, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, 1+r.IntN(3), 0
+			c.Fair, c.Latest, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, int32(1+r.IntN(3)), 0
 			if c.Latest && r.IntN(2) == 0 {
 				c.Quiet = 5
 			}
@@ -169,7 +169,7 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 			for _, offset := range q.take(r.IntN(4)) {
 				key := q.keys[offset]
 				held[key]++
-				require.True(t, ready != [protocol.Lanes]uint64{} && (key == 0 || held[key] <= q.c.KeyInFlight))
+				require.True(t, ready != [protocol.Lanes]uint64{} && (key == 0 || held[key] <= int(q.c.KeyInFlight)))
 				running = append(running, offset)
 				for earlier := q.Floor(); earlier < offset && q.c.Ordered && key != 0; earlier++ {
 					overtaken := q.keys[earlier] == key && lanes[earlier] == lanes[offset] && q.State(earlier) != protocol.StateSettled
