@@ -158,6 +158,8 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 		switch rule {
 		case activity.RuleKeyLimit:
 			w.Advice = "a batch stays in one partition; give its steps the key of their job, or use a topic with one partition"
+		case activity.RuleKeyRate:
+			w.Advice = "under latest, steps inherit no key; give each step a key in the handler that returns it"
 		case activity.RuleOrder:
 			w.Advice = "this frees the memory and disk space that open batches hold, and ends as the backlog drains"
 		}

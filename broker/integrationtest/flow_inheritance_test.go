@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -23,6 +24,7 @@ func TestWhatStepsInheritByDefault(t *testing.T) {
 		"latest":         {[]client.QueueOption{client.Latest()}, priority, priority},
 		"ordered":        {[]client.QueueOption{client.Ordered()}, both, priority},
 		"ordered, named": {[]client.QueueOption{client.Ordered(), client.InheritKey()}, both, both},
+		"ordered, rate":  {[]client.QueueOption{client.Ordered(), client.KeyRate(1, time.Second)}, both, both},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -138,5 +139,92 @@ func TestKeyRateIsRefusedWhileAnUpgradeIsHeld(t *testing.T) {
 			_, err = q.Ensure(t.Context())
 			require.ErrorIs(t, err, protocol.Unsupported, name)
 		}
+	})
+}
+
+func TestAKeyWaitsFromTheEndOfAStalledCommit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		jobQueue(t, c.Client(), 0, client.KeyRate(1, time.Second))
+		publishForTenants(t, c.Client(), 1, 10)
+		leader := c.Leader("jobs", 0)
+		starts := make(chan time.Time, 20)
+		startWorkers(t, jobQueue(t, leader.Client(), 0), 4, func(context.Context, *client.Delivery) error {
+			starts <- time.Now()
+			return nil
+		})
+		last := <-starts
+		testenv.Sleep(950 * time.Millisecond)
+		for _, follower := range c.Others(leader) {
+			follower.SetRoundTrip(600 * time.Millisecond)
+		}
+		testenv.Sleep(100 * time.Millisecond)
+		for _, follower := range c.Others(leader) {
+			follower.SetRoundTrip(0)
+		}
+		var longest time.Duration
+		for range 4 {
+			next := <-starts
+			require.GreaterOrEqual(t, next.Sub(last), 950*time.Millisecond, "virtual time between two jobs")
+			longest, last = max(longest, next.Sub(last)), next
+		}
+		require.Greater(t, longest, 1250*time.Millisecond, "no commit has stalled")
+	})
+}
+
+func TestAKeyThatMovesKeepsItsRate(t *testing.T) {
+	const tenants = 30
+	for name, connect := range map[string]func(*testing.T) *client.Client{
+		"standalone": func(t *testing.T) *client.Client { return testenv.Start(t).Client() },
+		"cluster":    func(t *testing.T) *client.Client { return clustertest.Start(t).Client() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c := connect(t)
+				// With this hash, keys also move between the old partitions.
+				hash := client.TopicKeyHash(protocol.KeyHashMurmur2)
+				_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(2), hash)
+				require.NoError(t, err)
+				started := startWorkers(t, ensuredQueue(t, c, "jobs", "q", client.KeyRate(1, time.Minute)), 4, nil)
+				publishForTenants(t, c, tenants, 1)
+				testenv.Sleep(6 * time.Second)
+				require.EqualValues(t, tenants, started.Swap(0))
+
+				_, err = c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(3))
+				require.NoError(t, err)
+				testenv.Sleep(15 * time.Second)
+				publishForTenants(t, c, tenants, 1)
+				testenv.Sleep(35 * time.Second)
+				require.Zero(t, started.Load())
+				testenv.Sleep(12 * time.Second)
+				require.EqualValues(t, tenants, started.Load())
+			})
+		})
+	}
+}
+
+func TestStepsThatEscapeAKeyRateUnderLatestAreReported(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		q := jobQueue(t, c, 0, client.Latest(), client.KeyRate(10, time.Second))
+		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+			switch string(d.Value) {
+			case "keyless step":
+				return d.Then(ctx, step("end"))
+			case "keyed step":
+				return d.Then(ctx, stepWithKey("end", "tenant"))
+			}
+			return d.AckWithResult(ctx, string(d.Value))
+		})
+		suspendedAfter := func(first client.Message) []activity.Rule {
+			requireFlowResult(t, q, publishFirstJob(t, c, first), "end")
+			return diagnose(t, c).Suspended
+		}
+		require.Empty(t, suspendedAfter(step("keyless step")), "the job has no key either")
+		require.Empty(t, suspendedAfter(stepWithKey("keyed step", "tenant")))
+		require.Equal(t, []activity.Rule{activity.RuleKeyRate}, suspendedAfter(stepWithKey("keyless step", "tenant")))
+		require.Contains(t, diagnose(t, c).Diagnosis, "steps inherit no key, which suspends the rule key_rate")
+		testenv.Sleep(afterMaintenance)
+		require.Empty(t, diagnose(t, c).Suspended)
 	})
 }

@@ -154,7 +154,10 @@ func TestAWaitingWorkerPassesBusyKeysOnceThereIsMemory(t *testing.T) {
 }
 
 func TestPrioritiesAreSuspendedWithoutMemoryUnlessAQueueIsOrdered(t *testing.T) {
-	for name, ordered := range map[string]client.QueueOption{"plain": nil, "ordered": client.Ordered(), "key_in_flight": client.KeyInFlight(1)} {
+	for name, ordered := range map[string]client.QueueOption{
+		"plain": nil, "ordered": client.Ordered(), "key_in_flight": client.KeyInFlight(1),
+		"key_rate": client.KeyRate(1000, time.Second),
+	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				b := testenv.Start(t)

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -85,4 +86,9 @@ func (q flowOwner) LogCancellation(layout flow.Layout, reason string) {
 func (q flowOwner) AppendDecisions() error {
 	_, _, err := q.state.appendSettled(q.queueState)
 	return err
+}
+
+// NoteUnratedSteps implements flows.Owner.
+func (q flowOwner) NoteUnratedSteps() {
+	q.suspension.keyRate = q.part.rt.Clock.Steady() + int64(activity.Interval)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -103,4 +104,38 @@ func (q *queueState) hasUnfinishedJobs() bool {
 func (p *Core) publishedSince(since int64) bool {
 	first, err := p.log.SeekTime(since)
 	return err == nil && first < p.log.Visible().Offset && !p.log.ClockAhead()
+}
+
+// keyMapping is the settings of a topic that decide the partition of a key.
+type keyMapping struct {
+	partitions int
+	hash       protocol.KeyHash
+}
+
+func keyMappingOf(s *catalog.Settings) keyMapping { return keyMapping{s.Partitions, s.KeyHash} }
+
+// keyMove is the mapping that the topic has had since a steady time, or longer. It is immutable.
+type keyMove struct {
+	to keyMapping
+	at int64
+}
+
+// noteKeyMapping records when the topic's mapping of keys has changed, for delayMovedKeys. It takes no lock.
+func (p *Core) noteKeyMapping(s *catalog.Settings) {
+	mapping := keyMappingOf(s)
+	if last := p.keyMove.Load(); last == nil || last.to != mapping {
+		p.keyMove.Store(&keyMove{to: mapping, at: p.rt.Clock.Steady()})
+	}
+}
+
+// delayMovedKeys makes the keys of a queue with key_rate wait for one interval from the time when they last moved. Keys
+// also move between the partitions that existed before, and a key's new partition does not know its last delivery.
+func (q *queueState) delayMovedKeys() {
+	move := q.part.keyMove.Load()
+	if move == nil || move.to == q.keyMapping {
+		return
+	}
+	q.keyMapping = move.to
+	age := env.Age(move.at, q.part.rt.Clock.Steady())
+	q.machine.DelayKeys(q.state.now - int64(age))
 }

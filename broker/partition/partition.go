@@ -72,6 +72,7 @@ type Core struct {
 	backfillFails atomic.Bool // the last step of a backfill has failed
 
 	suspended atomic.Pointer[suspensionReport] // nil = the last maintenance found no suspended rule
+	keyMove   atomic.Pointer[keyMove]          // nil = the settings have not changed
 
 	groups    commits.Groups
 	state     concurrent.Guarded[state] // see lock.go
@@ -220,6 +221,7 @@ func (p *Core) SetSettings(s *catalog.Settings) {
 	} else {
 		p.partLog.SetSettings(s)
 	}
+	p.noteKeyMapping(s)
 	p.retention.SettingsChanged()
 	p.compaction.SettingsChanged()
 }

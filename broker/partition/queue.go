@@ -60,6 +60,7 @@ type queueState struct {
 	uncounted    uint64         // messages that were removed with their segments and are not in Counts yet
 	meter        meter.Meter
 	limiter      rate.Limiter
+	keyMapping   keyMapping      // the last that delayMovedKeys has seen
 	suspects     queue.Isolation // scratch, so that a request allocates nothing
 	claims       []claim         // at most one for each consumer
 	checked      expiryCheck

@@ -50,8 +50,10 @@ func (st *state) hasRoomForPriorities() bool {
 		return true
 	}
 	for _, q := range st.queues {
-		if q.machine.LimitsKeys() {
-			return true // to keep the order of a key, the queue would have to give up all priorities and turns
+		if q.machine.HoldsKeysBack() {
+			// To keep the order of a key, the queue would have to give up all priorities and turns. If it has a rate
+			// for each key, it can become ordered later, and one key at its rate would then stop all others.
+			return true
 		}
 	}
 	return false
@@ -155,6 +157,7 @@ func (p *Core) resumeQueues() {
 type suspension struct {
 	last                    queue.Suspension
 	keys, priorities, order int64 // steady times until which they are reported
+	keyRate                 int64 // likewise
 	foreignKeys             foreignKeys
 }
 
@@ -197,6 +200,9 @@ func (q *queueState) suspendedRules() (rules []activity.Rule) {
 	}
 	if q.machine.HoldsKeysBack() && q.hadForeignKeys(now) {
 		rules = append(rules, activity.RuleKeyLimit)
+	}
+	if now < q.suspension.keyRate {
+		rules = append(rules, activity.RuleKeyRate)
 	}
 	if keys && settings.Get(protocol.SettingLatest) != 0 {
 		rules = append(rules, activity.RuleLatest)

@@ -188,14 +188,22 @@ func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) clusterapi.Demand {
 // allowance returns how many messages the queue's rate lets this partition lease now. If that is 0, the limiter may
 // have set a timer to wake the consumers, so the caller must pass q to state.unlock.
 func (q *queueState) allowance() int {
-	log, anyReady := &q.part.partLog, q.machine.Ready() > 0
-	switch {
-	case q.limiter.PerDay != 0:
-		return q.limiter.Allowance(log, q.sharesRate(), anyReady, q.state.now)
-	case q.keyRated.Load() && q.limiter.HoldsForCommit(log, anyReady, q.state.now):
-		return 0
+	if q.limiter.PerDay == 0 {
+		return math.MaxInt
 	}
-	return math.MaxInt
+	return q.limiter.Allowance(&q.part.partLog, q.sharesRate(), q.machine.Ready() > 0, q.state.now)
+}
+
+// checkKeyCommits tells the state machine which of the leases that it has charged to keys have committed.
+func (q *queueState) checkKeyCommits(now int64) {
+	if !q.keyRated.Load() {
+		return
+	}
+	committed, err := q.part.partLog.DurableIndex()
+	if err != nil { // no more will commit, and the next append reports why
+		committed = math.MaxUint64
+	}
+	q.machine.NoteCommitted(committed, now)
 }
 
 // reserveRoom returns how many more tokens of the queue's rate the partition may keep for later leases. A reserve only

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/filters"
+	"github.com/millrace-mq/millrace/broker/partition/rate"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -108,6 +109,9 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 			q.machine.SetHistory(at.Offset)
 		}
 		q.limiter.Join(int64(r.At), st.now)
+		if rate.JoinsLate(int64(r.At), st.now) { // its keys may have just had deliveries in other partitions
+			q.machine.DelayKeys(st.now)
+		}
 		st.queues[r.Generation] = q
 		st.startBackfill(q, index-1)
 		q.skipEarlierCopies()
@@ -136,6 +140,7 @@ func (st *state) newQueue(r *protocol.SubscriptionRecord) *queueState {
 	q.part, q.generation = st.part, r.Generation
 	q.locked = concurrent.GuardedRefTo(st, q)
 	q.setSpec(r.Spec)
+	q.keyMapping = keyMappingOf(st.part.topic.Settings())
 	q.filter.Set(r.Spec.Match, r.Start)
 	q.flows = st.part.flows.NewQueue(r.Generation, flowOwner{q})
 	q.notifier.queue = &q.queueHandle

@@ -30,6 +30,8 @@ type keyRates struct {
 
 	allPaidUntil int64 // the least paidUntil of any key
 	allWait      bool  // Tick has yet to see the end of the wait that DelayKeys began
+
+	commits keyCommits
 }
 
 // keyReview is the time at which a key is forgotten, unless it has had further deliveries.
@@ -79,10 +81,11 @@ func (q *Queue) setRates(r *keyRates) {
 }
 
 // DelayKeys makes every key wait for Config.KeyInterval from now on, as if each had just used its whole burst. The
-// owner calls it when the recent deliveries are unknown: after a replay, and after a change of the interval.
+// owner calls it when the recent deliveries are unknown: after a replay, after a change of the interval, and when keys
+// have moved between partitions.
 func (q *Queue) DelayKeys(now int64) {
 	if r := q.rates(); r != nil {
-		r.allPaidUntil = r.horizon(now)
+		r.allPaidUntil = max(r.allPaidUntil, r.horizon(now))
 		r.allWait = true
 	}
 }
@@ -147,14 +150,20 @@ func (q *Queue) chargeKey(g *leaseCall, p *piece, hash uint64) {
 	if r == nil || hash == noKey || g.restores || q.conflicts(g, p) {
 		return
 	}
+	r.setPaid(hash, addSaturating(max(r.paid(hash), shiftTime(g.now, -r.shift)), r.interval), g.now)
+	r.commits.charged = append(r.commits.charged, hash)
+}
+
+// setPaid records the stored time up to which the key has used its rate.
+func (r *keyRates) setPaid(hash uint64, until, now int64) {
 	if _, remembered := r.paidUntil[hash]; !remembered {
-		r.reviews = append(r.reviews, keyReview{hash, r.horizon(g.now)})
+		r.reviews = append(r.reviews, keyReview{hash, r.horizon(now)})
 		r.mostKeys = max(r.mostKeys, len(r.reviews))
 	}
 	if r.paidUntil == nil {
 		r.paidUntil = make(map[uint64]int64)
 	}
-	r.paidUntil[hash] = addSaturating(max(r.paid(hash), shiftTime(g.now, -r.shift)), r.interval)
+	r.paidUntil[hash] = until
 }
 
 // next returns when reviewRates next has work, or math.MaxInt64. r may be nil.
@@ -213,6 +222,9 @@ func (r *keyRates) shrink() {
 	switch n := len(r.reviews); {
 	case n == 0:
 		r.paidUntil, r.reviews, r.mostKeys = nil, nil, 0
+		if len(r.commits.pending) == 0 {
+			r.commits = keyCommits{}
+		}
 	case r.mostKeys > minRatedKeys && n <= min(r.mostKeys/8, MaxAside):
 		r.paidUntil = maps.Collect(maps.All(r.paidUntil))
 		r.reviews = append([]keyReview(nil), r.reviews...)

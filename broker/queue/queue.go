@@ -142,7 +142,8 @@ func (q *Queue) Counts() protocol.QueueCounts {
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
 func (q *Queue) Next() int64 {
-	return min(q.deadlines.next(), q.delays.next(), q.scheduler().next(), q.rates().next())
+	rates := q.rates()
+	return min(q.deadlines.next(), q.delays.next(), q.scheduler().next(), rates.next(), rates.nextCommitCheck())
 }
 
 // Extend makes the messages up to end available, after the partition has grown. They start as ready, except those that

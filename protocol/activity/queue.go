@@ -33,7 +33,7 @@ type Figures struct {
 
 	Refusal *LastRefusal `json:"refusal,omitzero" doc:"The last request of a worker that the broker refused, if that was in the last minute or has stalled the queue."`
 
-	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, and key_limit while batches have keys of other partitions."`
+	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, key_limit while batches have keys of other partitions, and key_rate while steps inherit no key under latest."`
 
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`

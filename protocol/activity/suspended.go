@@ -15,6 +15,7 @@ const (
 	RuleFair            Rule = "fair"
 	RuleIndependentKeys Rule = "independent_keys" // with a limit for each key, a busy key holds up no other
 	RuleKeyLimit        Rule = "key_limit"        // the limits for each key count all jobs of a key together
+	RuleKeyRate         Rule = "key_rate"         // the steps of a flow count toward the rate of its key
 	RuleLatest          Rule = "latest"
 	RuleOrder           Rule = "order" // the members of batches wait for their turn like other jobs
 	RulePriorities      Rule = "priorities"
@@ -24,6 +25,7 @@ var consequences = map[Rule]string{
 	RuleFair:            "keys far back in the backlog get no turn",
 	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
 	RuleKeyLimit:        "the limits for each key hold only within each partition",
+	RuleKeyRate:         "steps without a key are not limited",
 	RuleLatest:          "jobs run although newer ones should replace them",
 	RuleOrder:           "parts and callbacks go before other jobs",
 	RulePriorities:      "some jobs count as normal",
@@ -44,15 +46,19 @@ func mergeRules(a, b []Rule) []Rule {
 }
 
 // suspendedClause returns the clause that names the queue's rules which are not being enforced now, with their causes
-// and consequences, or "". RuleKeyLimit is worded separately, because its cause is not a shortage.
+// and consequences, or "". RuleKeyLimit and RuleKeyRate are worded separately, because no shortage causes them.
 func (e *evidence) suspendedClause() string {
 	var clauses []string
-	others := slices.DeleteFunc(slices.Clone(e.Suspended), func(r Rule) bool { return r == RuleKeyLimit })
+	hasOwnClause := func(r Rule) bool { return r == RuleKeyLimit || r == RuleKeyRate }
+	others := slices.DeleteFunc(slices.Clone(e.Suspended), hasOwnClause)
 	if len(others) > 0 {
 		clauses = append(clauses, shortageClause(others))
 	}
 	if slices.Contains(e.Suspended, RuleKeyLimit) {
 		clauses = append(clauses, "batches have steps whose keys belong to other partitions, which suspends the rule "+RuleKeyLimit.Describe())
+	}
+	if slices.Contains(e.Suspended, RuleKeyRate) {
+		clauses = append(clauses, "under latest, steps inherit no key, which suspends the rule "+RuleKeyRate.Describe())
 	}
 	return strings.Join(clauses, "; ")
 }

@@ -149,7 +149,7 @@ var Queue = [...]Row{
 		Text:    "a message that waits for a retry, or is snoozed, does not count toward key_in_flight",
 		Warning: "Turning this on lets later jobs of a key run before one that waits for a retry."},
 	{ID: 275, Name: "inherit_key", Type: onOff, Default: 1, Max: 1, Zero: "no", Feature: featureInheritance, AsNamed: true,
-		Text:    "a step of a flow that has no key and stays in the topic gets the key of the job that returned it; by default not under latest, or for the parts of a batch in an ordered queue",
+		Text:    "a step of a flow that has no key and stays in the topic gets the key of the job that returned it; by default not under latest, or for the parts of a batch in an ordered queue without key_rate",
 		Warning: "Turning this on makes new parts of a batch share one key, so ordered and key_in_flight limit how many run at once."},
 	{ID: 276, Name: "inherit_priority", Type: onOff, Default: 1, Max: 1, Zero: "no", Feature: featureInheritance, AsNamed: true,
 		Text: "a step of a flow that has no priority and stays in the topic gets the priority of the job that returned it"},

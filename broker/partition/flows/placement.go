@@ -2,6 +2,7 @@ package flows
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/env"
@@ -99,7 +100,33 @@ func (s *stepSource) inheritsKey() (steps, parts bool) {
 	}
 	replaces := s.has(protocol.SettingLatest) // steps would replace each other
 	// In an ordered queue, parts would run one at a time, and one that waits for another would stop the key for good.
-	return !replaces, !replaces && !s.has(protocol.SettingOrdered)
+	// Under key_rate they get the key nevertheless, because no rate applies to a job without one.
+	sideBySide := s.has(protocol.SettingOrdered) && !s.has(protocol.SettingKeyRate)
+	return !replaces, !replaces && !sideBySide
+}
+
+// escapesKeyRate reports whether the job counts toward the rate of a key, and returns a step that will not, because
+// latest keeps it from inheriting that key. With inherit_key=no, the user has asked for that.
+func (s *stepSource) escapesKeyRate(m *txn.Request, e *flow.Ending) bool {
+	withholdsKey := s.has(protocol.SettingLatest) && !s.names(protocol.SettingInheritKey)
+	if !withholdsKey || !s.has(protocol.SettingKeyRate) || !slices.ContainsFunc(s.ownFrames(m, e), hasKeylessStep) {
+		return false
+	}
+	frames := s.log.Storage.FrameReader()
+	defer frames.Close()
+	job, _, err := logread.Record(frames, s.job)
+	return err == nil && job.Key != nil
+}
+
+// hasKeylessStep reports whether verified frames have a message without a key.
+func hasKeylessStep(frames []byte) (found bool) {
+	_ = logread.EachFrame(frames, func(f protocol.Frame) error { // the function returns no error
+		for it := protocol.Records(f); !found && it.Next(); {
+			found = it.Record.Key == nil
+		}
+		return nil
+	})
+	return found
 }
 
 // PartitionOfKey returns the partition to which producers send a key.

@@ -62,6 +62,9 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
 		return err
 	}
 	source.addressSteps(m)
+	if source.escapesKeyRate(m, e) {
+		return x.host.WithQueue(source.queue, func(q *Queue) { q.owner.NoteUnratedSteps() })
+	}
 	return nil
 }
 

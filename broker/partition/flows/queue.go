@@ -32,6 +32,8 @@ type Owner interface {
 	Feed(frames []byte)
 	// NoteEnded wakes those who wait for a job.
 	NoteEnded(job uint64)
+	// NoteUnratedSteps reports that a job has returned steps which escape the rate of its key.
+	NoteUnratedSteps()
 }
 
 // Queue runs the flows of one queue in one partition. It tracks the open batches, stores their callbacks, and remembers

@@ -7,15 +7,13 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
 	// shortestRateWait keeps a high rate from waking the scheduler for every message, ns.
 	shortestRateWait = int64(5 * time.Millisecond)
-	// stalledCommit is how long a lease may wait for its commit before a queue with a rate stops leasing, ns. The
-	// leases would otherwise pile up, and be delivered all at once.
-	stalledCommit = int64(250 * time.Millisecond)
 )
 
 // Limiter is the token bucket that enforces a queue's rate. Normally the limiter of partition 0 holds the tokens for
@@ -93,28 +91,28 @@ func (l *Limiter) Empty(now int64) {
 	}
 }
 
-// Join is called when a partition first learns of a queue that was created at the time created. If that was a while
-// ago, the partition is new to the topic, and the others may have just used the rate's whole burst, so it starts
-// without tokens. A rate of up to one job a second is exempt, because its burst is one job for each partition.
+// JoinsLate reports whether a partition that first learns of a queue now must assume that it is new to the topic,
+// because the queue was created a while ago.
+func JoinsLate(created, now int64) bool { return env.Age(created, now) > time.Second }
+
+// Join is called when a partition first learns of a queue that was created at the time created. If it JoinsLate, the
+// others may have just used the rate's whole burst, so it starts without tokens. A rate of up to one job a second is
+// exempt, because its burst is one job for each partition.
 func (l *Limiter) Join(created, now int64) {
-	if env.Age(created, now) > time.Second && l.PerDay > uint64(24*time.Hour/time.Second) {
+	if JoinsLate(created, now) && l.PerDay > uint64(24*time.Hour/time.Second) {
 		l.Empty(now)
 	}
 }
 
 // Spend pays one token for each leased message: first from those drawn from the shared bucket, and the rest from the
-// partition's own.
-func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit) {
+// partition's own. index is the LEASE record if the grants wait for its commit, and otherwise 0. One such record at a
+// time is remembered, so that commitStalled can time it.
+func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit, index uint64, now int64) {
 	for i := range grants {
 		shared := min(drawn.Tokens, int(grants[i].Records))
 		drawn.Tokens -= shared
 		l.tokens -= float64(int(grants[i].Records) - shared)
 	}
-}
-
-// TimeCommit is called after a lease. index is the LEASE record if the grants wait for its commit, and otherwise 0. One
-// such record at a time is remembered, so that commitStalled can time it.
-func (l *Limiter) TimeCommit(index uint64, now int64) {
 	if l.uncommitted == 0 {
 		l.uncommitted, l.leasedAt = index, now
 	}
@@ -145,8 +143,11 @@ func (l *Limiter) Shift(by int64) {
 // part of the rate. Nothing is allowed while an earlier lease is stuck waiting for its commit. If anyReady jobs are
 // held back, Next says when to wake the consumers.
 func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) int {
+	stalled := l.commitStalled(log, now)
 	if shared {
-		l.HoldsForCommit(log, anyReady, now)
+		if stalled && now >= l.wake && anyReady {
+			l.HoldBack(now, BucketRetry)
+		}
 		// Limit the wait, because a long one may date from a time when the partition had only its equal share of the rate.
 		l.wake = min(l.wake, now+int64(longestTokenWait))
 		if now < l.wake {
@@ -156,7 +157,7 @@ func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) 
 	}
 	perSecond := l.perSecond() / float64(log.Topic.Settings().Partitions)
 	l.fill(perSecond, now)
-	if l.commitStalled(log, now) {
+	if stalled {
 		l.tokens = 0
 	}
 	if l.tokens < 1 && anyReady {
@@ -168,18 +169,8 @@ func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) 
 	return int(l.tokens)
 }
 
-// HoldsForCommit reports whether an earlier lease is stuck waiting for its commit. If anyReady jobs are held back, Next
-// says when to look again.
-func (l *Limiter) HoldsForCommit(log *partlog.Log, anyReady bool, now int64) bool {
-	stalled := l.commitStalled(log, now)
-	if stalled && now >= l.wake && anyReady {
-		l.HoldBack(now, BucketRetry)
-	}
-	return stalled
-}
-
-// commitStalled reports whether a lease has waited for its commit for longer than stalledCommit. Leasing must then
-// stop, or the leases would pile up and reach the workers all at once, beyond the rate.
+// commitStalled reports whether a lease has waited for its commit for longer than queue.StalledCommit. Leasing must
+// then stop, or the leases would pile up and reach the workers all at once, beyond the rate.
 func (l *Limiter) commitStalled(log *partlog.Log, now int64) bool {
 	if l.uncommitted == 0 {
 		return false
@@ -188,7 +179,7 @@ func (l *Limiter) commitStalled(log *partlog.Log, now int64) bool {
 		l.uncommitted = 0
 		return false
 	}
-	return now-l.leasedAt > stalledCommit
+	return now-l.leasedAt > queue.StalledCommit
 }
 
 // Next is when consumers that were held back are to be woken, or math.MaxInt64.
