@@ -46,13 +46,21 @@ func (s *Slicer) AppendTo(dst []byte, first, n uint32) ([]byte, error) {
 	}
 	p := s.prelude
 	// The slice keeps the sequence numbers, offsets and log position that its records have in the frame.
-	p.FirstSequence += first
+	p.SkipRecords(first)
 	start := len(dst)
 	dst = appendFrame(dst, p, nil, records[:len(records)-len(s.rest)], n)
 	stamp := Stamp{Timestamp: h.Timestamp(), Offset: h.Offset() + uint64(first), Index: s.frame.Index(), Term: s.frame.Term(),
 		Flags: s.frame.StampFlags(), SettledLag: s.frame.SettledLag()}
 	stamp.Apply(Frame(dst[start:]))
 	return dst, nil
+}
+
+// SkipRecords turns p into the prelude of the part of its frame that follows the first n records.
+func (p *Prelude) SkipRecords(n uint32) {
+	// Without a producer ID, FirstSequence counts no records, and any value but 0 addresses the frame to one queue.
+	if p.ProducerID != 0 {
+		p.FirstSequence += n
+	}
 }
 
 // skip moves over n records; false when the bytes do not hold them.

@@ -41,6 +41,16 @@ func listOf(t testing.TB, f protocol.Frame) (list []string) {
 	return list
 }
 
+func TestSlicesWithoutAProducerIDKeepTheirSequence(t *testing.T) {
+	for _, sequence := range []uint32{0, 5} {
+		prelude := protocol.Prelude{Flags: protocol.FlagProducer, FirstSequence: sequence}
+		s, _ := protocol.NewSlicer(stored(t, 20, prelude))
+		slice, err := s.AppendTo(nil, 3, 2)
+		require.NoError(t, err)
+		require.Equal(t, prelude, protocol.Frame(slice).Prelude())
+	}
+}
+
 func TestSlicesHoldExactlyTheRecordsAskedForAsTheyLieInTheFrame(t *testing.T) {
 	prelude := protocol.Prelude{Flags: protocol.FlagProducer | protocol.FlagExpireAt | protocol.FlagLane | protocol.FlagTicket,
 		ProducerID: 9, ProducerEpoch: 8, FirstSequence: 70, ExpireAt: 99, Lane: protocol.LaneLow, Ticket: 31}

@@ -98,10 +98,7 @@ func (m *frameMap) excerpt(from, to uint64, buf []byte) protocol.Frame {
 	first, end := blocks[0], blocks[len(blocks)-1]
 
 	prelude, stamp := m.prelude, m.stamp
-	// FirstSequence counts records only in a frame with a producer ID.
-	if prelude.ProducerID != 0 {
-		prelude.FirstSequence += first.first
-	}
+	prelude.SkipRecords(first.first)
 	stamp.Offset += uint64(first.first)
 	f := prelude.AppendTo(append(buf[:0], make([]byte, protocol.HeaderSize)...))
 	bodyAt := len(f)
