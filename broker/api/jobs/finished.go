@@ -23,8 +23,11 @@ const (
 	finishedWindow = 512
 	// longBacklog is the number of ready jobs in a partition from which a search skips them instead of examining each.
 	longBacklog = 10_000
-	// keptBytes bounds the messages that one read keeps, unless it has only one.
+	// keptBytes bounds the messages that one read keeps.
 	keptBytes = 1 << 20
+	// selectedGap is the largest gap between two selected jobs that one read covers. It is small because the messages
+	// between them can have any size, and no budget counts them.
+	selectedGap = 4
 )
 
 // Budget bounds the work for one page of a search.
@@ -168,6 +171,9 @@ func (s *FinishedSearch) selectAmong(ctx context.Context, offsets []uint64, most
 // takeAll passes jobs with descending offsets to take, and lowers End past each. If their messages are too
 // large to be kept together, it reads them in smaller groups.
 func (s *FinishedSearch) takeAll(ctx context.Context, jobs []jobtrack.Status, take TakeFinished) (bool, error) {
+	if len(jobs) == 1 {
+		return s.takeAlone(ctx, jobs[0], take)
+	}
 	records, fitted, err := s.copyMessages(ctx, jobs)
 	if errors.Is(err, errTooMuchToKeep) {
 		for group := range slices.Chunk(jobs, max(1, fitted)) {
@@ -181,22 +187,36 @@ func (s *FinishedSearch) takeAll(ctx context.Context, jobs []jobtrack.Status, ta
 		return false, err
 	}
 	for i, status := range jobs {
-		s.End = status.Offset
-		// If compaction has removed both the message and its outcome, there is nothing to show.
-		if records[i] == nil && status.State == protocol.StateSettled {
-			continue
-		}
-		if more, err := take(status, records[i]); !more || err != nil {
+		if more, err := s.pass(status, records[i], take); !more || err != nil {
 			return false, err
 		}
 	}
 	return true, nil
 }
 
+// takeAlone passes a job to take without copying its message, so that take can refuse one that memory has no room for.
+func (s *FinishedSearch) takeAlone(ctx context.Context, job jobtrack.Status, take TakeFinished) (more bool, err error) {
+	err = ReadAt(ctx, s.Client, s.Topic, s.Partition, []uint64{job.Offset}, func(_ int, r *client.Record) (err error) {
+		more, err = s.pass(job, r, take)
+		return err
+	})
+	return more, err
+}
+
+// pass lowers End past a job, and gives it to take.
+func (s *FinishedSearch) pass(job jobtrack.Status, r *client.Record, take TakeFinished) (more bool, err error) {
+	s.End = job.Offset
+	// If compaction has removed both the message and its outcome, there is nothing to show.
+	if r == nil && job.State == protocol.StateSettled {
+		return true, nil
+	}
+	return take(job, r)
+}
+
 var errTooMuchToKeep = errors.New("the messages are too large to be kept together")
 
 // copyMessages reads the messages of jobs with descending offsets. The log is read upward, so they have to be kept. If
-// several exceed keptBytes, it fails with errTooMuchToKeep, and says how many have fitted.
+// they exceed keptBytes, it fails with errTooMuchToKeep, and says how many have fitted.
 func (s *FinishedSearch) copyMessages(ctx context.Context, jobs []jobtrack.Status) ([]*client.Record, int, error) {
 	var ascending []uint64
 	for _, status := range slices.Backward(jobs) {
@@ -204,12 +224,12 @@ func (s *FinishedSearch) copyMessages(ctx context.Context, jobs []jobtrack.Statu
 	}
 	records := make([]*client.Record, len(jobs))
 	size, fitted := 0, 0
-	err := ReadAt(ctx, s.Client, s.Topic, s.Partition, ascending, func(i int, r *client.Record) error {
+	err := readRanges(ctx, s.Client, s.Topic, s.Partition, ascending, selectedGap, func(i int, r *client.Record) error {
 		if r == nil {
 			return nil
 		}
 		size += len(r.Key) + len(r.Value) + len(r.Headers)
-		if size > keptBytes && len(jobs) > 1 {
+		if size > keptBytes {
 			fitted = i
 			return errTooMuchToKeep
 		}

@@ -18,10 +18,16 @@ const readAhead = 256 << 10
 // their order, with a nil record for one that is gone or damaged. The record is valid
 // during the call.
 func ReadAt(ctx context.Context, cl *client.Client, topic string, partition uint32, offsets []uint64, take func(i int, r *client.Record) error) error {
+	return readRanges(ctx, cl, topic, partition, offsets, lookupGap, take)
+}
+
+// readRanges is ReadAt with another limit on the gap between two offsets that one read covers.
+func readRanges(ctx context.Context, cl *client.Client, topic string, partition uint32, offsets []uint64, gap uint64,
+	take func(i int, r *client.Record) error) error {
 	for from := 0; from < len(offsets); {
 		to := from + 1
 		// Offsets that lie close together share one read, which is cheaper than a subscription for each.
-		for to < len(offsets) && offsets[to]-offsets[to-1] <= lookupGap {
+		for to < len(offsets) && offsets[to]-offsets[to-1] <= gap {
 			to++
 		}
 		if err := readRange(ctx, cl, topic, partition, offsets[from:to], func(i int, r *client.Record) error { return take(from+i, r) }); err != nil {
