@@ -24,8 +24,13 @@ import (
 
 // runCluster runs a test with the API of each of three nodes, and a topic t whose six partitions have different leaders.
 func runCluster(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, on []*api)) {
+	runClusterWith(t, clustertest.Options{}, test)
+}
+
+func runClusterWith(t *testing.T, o clustertest.Options, test func(t *testing.T, c *clustertest.Cluster, on []*api)) {
+	o.NoTunnel = true // so that a cut makes some leaders unreachable
 	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{NoTunnel: true}) // so that a cut makes some leaders unreachable
+		c := clustertest.Start(t, o)
 		var on []*api
 		for _, n := range c.Nodes {
 			on = append(on, serveWith(t, httpapi.Options{Serve: n.Server.Serve}))
