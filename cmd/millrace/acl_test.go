@@ -128,6 +128,16 @@ func TestACLRightsAreAddedAndRemovedSingly(t *testing.T) {
 	})
 }
 
+func TestACLImportReadsAListingOf64MiB(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := startACLCluster(t)
+		// The error about its first line shows that a listing was read, without the cost of parsing it.
+		listing := "wrong" + strings.Repeat("\n", 64<<20-len("wrong"))
+		require.Contains(t, c.start("root", listing, "acl import -").wait().stderr, "line 1")
+		require.Contains(t, c.start("root", listing+"\n", "acl import -").wait().stderr, "larger than the limit")
+	})
+}
+
 func TestACLImportStoresAllOfAListingOrNothing(t *testing.T) {
 	const listing = "Current ACLs for resource `ResourcePattern(resourceType=GROUP, name=a*b, patternType=PREFIXED)`: \n" +
 		" \t(principal=User:CN=shop,O=A\\, B, host=*, operation=READ, permissionType=ALLOW)\n" +

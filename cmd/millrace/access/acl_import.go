@@ -14,6 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
+// maxListingBytes leaves more than 1 KiB for each of access.MaxRules ACLs and the heading of its resource.
+const maxListingBytes = 64 << 20
+
 // ACLImport is the command acl import.
 var ACLImport = cli.Command{
 	Name:    "acl import",
@@ -53,7 +56,7 @@ func readACLs(c *cli.Call, name string) ([]access.Rule, error) {
 		defer f.Close()
 		in = f
 	}
-	text, err := textfile.ReadAll("the listing", in, textfile.MaxFileBytes)
+	text, err := textfile.ReadAll("the listing", in, maxListingBytes)
 	if err != nil {
 		return nil, err
 	}
