@@ -14,13 +14,17 @@ import (
 type lineReader struct {
 	raw     bool                 // keep every other byte: do not remove a byte order mark, or the CR of a CRLF
 	longest int                  // bytes of a line
-	longer  func() int           // asked once for a higher limit, when a line exceeds longest; may be nil
+	setting string               // the setting to name when a line is too long, if any
+	longer  func() (int, error)  // asked once for a higher limit, when a line exceeds longest; may be nil
 	warn    func(string, ...any) // told of input whose lines end in CR only; may be nil
 }
 
+// messageLimit is the setting that limits the line of a message.
+const messageLimit = "max_message_bytes"
+
 // each calls take for every line of r without its line ending. The bytes are valid during the call.
 //
-// Errors: those of r and take; TooLarge for a line that is too long; errUTF16.
+// Errors: those of r, take and longer; TooLarge for a line that is too long; errUTF16.
 func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 	in := bufio.NewReaderSize(r, 256<<10)
 	// The beginning of a line that does not fit the buffer is kept in pieces. Growing one slice would leave several
@@ -31,11 +35,15 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 		part, err := in.ReadSlice('\n')
 		size += len(part)
 		if l.exceeds(size) && l.longer != nil {
-			l.longest, l.longer = max(l.longest, l.longer()), nil
+			higher, err := l.longer()
+			if err != nil {
+				return err
+			}
+			l.longest, l.longer = max(l.longest, higher), nil
 		}
 		if l.exceeds(size) {
 			return &protocol.Error{Code: protocol.TooLarge, Detail: "line", Actual: uint64(size),
-				Limit: uint64(l.longest), Setting: "max_message_bytes"}
+				Limit: uint64(l.longest), Setting: l.setting}
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {
 			pieces = append(pieces, bytes.Clone(part))
@@ -73,6 +81,30 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 
 // exceeds reports whether a line of size bytes, which may include its line ending, is too long.
 func (l lineReader) exceeds(size int) bool { return size > l.longest+len("\r\n") }
+
+// lfEndings is a reader that turns each CR or CRLF into LF. No JSON string contains a CR, so one ends a line of JSON.
+type lfEndings struct {
+	in      io.Reader
+	afterCR bool
+}
+
+func (e *lfEndings) Read(p []byte) (int, error) {
+	n, err := e.in.Read(p)
+	if !e.afterCR && bytes.IndexByte(p[:n], '\r') < 0 {
+		return n, err
+	}
+	out := p[:0]
+	for _, c := range p[:n] {
+		switch {
+		case c == '\r':
+			out = append(out, '\n')
+		case c != '\n' || !e.afterCR:
+			out = append(out, c)
+		}
+		e.afterCR = c == '\r'
+	}
+	return len(out), err
+}
 
 // errUTF16 refuses text that splitting at the byte LF would break.
 var errUTF16 = errors.New("the input starts with a UTF-16 byte order mark; convert it to UTF-8, such as with iconv -f UTF-16 -t UTF-8")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -48,7 +49,7 @@ func TestLineLongerThanAnyMessageIsRefusedBeforeItIsKept(t *testing.T) {
 func TestRefusedLineTakesOnlyItsOwnMemory(t *testing.T) {
 	const limit = 8 << 20
 	asked := 0
-	lines := lineReader{longest: limit / 2, longer: func() int { asked++; return limit }}
+	lines := lineReader{longest: limit / 2, longer: func() (int, error) { asked++; return limit, nil }}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	err := lines.each(endless{}, func([]byte) error { return nil })
@@ -56,6 +57,28 @@ func TestRefusedLineTakesOnlyItsOwnMemory(t *testing.T) {
 	require.EqualValues(t, limit, protocol.AsError(err).Limit)
 	require.Equal(t, 1, asked)
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*limit))
+}
+
+func TestEveryEndingOfAJSONLineRestartsItsLimit(t *testing.T) {
+	const text = "aa\rbb\rcc\r\n\rdd\n\nee\r"
+	for _, r := range []io.Reader{strings.NewReader(text), iotest.OneByteReader(strings.NewReader(text))} {
+		var lines []string
+		require.NoError(t, lineReader{longest: 2}.each(&lfEndings{in: r}, func(line []byte) error {
+			lines = append(lines, string(line))
+			return nil
+		}))
+		require.Equal(t, []string{"aa", "bb", "cc", "", "dd", "", "ee"}, lines)
+	}
+}
+
+func TestLongJSONLineForATopicThatCannotBeDescribed(t *testing.T) {
+	longest, err := longestJSONLine(protocol.TopicInfo{}, &protocol.Error{Code: protocol.Timeout})
+	require.NoError(t, err)
+	require.Equal(t, recordjson.MaxLine(protocol.MaxMessageBytes), longest)
+
+	missing := &protocol.Error{Code: protocol.UnknownTopic}
+	lines := lineReader{longer: func() (int, error) { return longestJSONLine(protocol.TopicInfo{}, missing) }}
+	require.ErrorIs(t, lines.each(endless{}, nil), protocol.UnknownTopic)
 }
 
 // endless is a line without end.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,10 +45,12 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 		return t, nil
 	}
 	in, number := lineReader{raw: o.raw, longest: protocol.MaxMessageBytes, warn: c.Notice}, 1
+	var input io.Reader = c.Input(ctx)
 	if o.json() {
 		in = lineReader{longest: recordjson.MaxLine(txn.MaxBytes)}
+		input = &lfEndings{in: input}
 	}
-	err := in.each(c.Input(ctx), func(line []byte) (err error) {
+	err := in.each(input, func(line []byte) (err error) {
 		line = append([]byte{}, line...) // the reader reuses its buffer; an empty line must not become a nil value
 		if o.json() {
 			err = t.addJSON(line)
@@ -76,28 +77,19 @@ func (t *transaction) addPlain(text []byte) error {
 	return t.add(t.o.message(t.topic, key, value))
 }
 
-// addJSON adds the messages of a line of JSON input. No JSON string contains a CR, so a CR also separates messages.
-// With --line-topics, each goes to the topic that it names.
-func (t *transaction) addJSON(text []byte) error {
-	for line := range bytes.SplitSeq(text, []byte("\r")) {
-		m, blank, err := t.o.jsonMessage(t.topic, line)
-		if blank {
-			continue
-		}
-		if err == nil && t.o.lineTopics {
-			named := struct{ Topic *string }{&m.Topic}
-			if json.Unmarshal(trimJSONLine(line), &named) != nil {
-				err = errors.New(`"topic" is not a string`)
-			}
-		}
-		if err == nil {
-			err = t.add(m)
-		}
-		if err != nil {
-			return err
+// addJSON adds the message of a line of JSON input. With --line-topics, it goes to the topic that it names.
+func (t *transaction) addJSON(line []byte) error {
+	m, blank, err := t.o.jsonMessage(t.topic, line)
+	if blank || err != nil {
+		return err
+	}
+	if t.o.lineTopics {
+		named := struct{ Topic *string }{&m.Topic}
+		if json.Unmarshal(trimJSONLine(line), &named) != nil {
+			return errors.New(`"topic" is not a string`)
 		}
 	}
-	return nil
+	return t.add(m)
 }
 
 // add adds a message to the transaction --count times. It checks the size limit after each copy, so that too much input

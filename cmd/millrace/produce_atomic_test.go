@@ -17,6 +17,7 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 		must(t, b, "k:3\nk:\n", "produce", "a", "--atomic", "--split-key", ":")
 		const lines = `{"value":"4"}` + "\n\n" + `{"topic":"b","value":"5"}` + "\n"
 		for _, c := range []struct{ in, flags, say string }{
+			{strings.ReplaceAll(lines, "\n", "\r") + "{\r", "--input json", "line 4 of standard input"},
 			{lines + "{\n", "--input json", "line 4 of standard input, and nothing was sent"},
 			{lines + `{"topic":7,"value":""}`, "--input json --line-topics", `"topic" is not a string`},
 			{lines + `{"topic":"no good","value":""}`, "--input json --line-topics", "no message was stored"},

@@ -89,17 +89,11 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 	var err error
 	switch {
 	case s.o.json():
-		in := lineReader{longest: recordjson.MaxBase64Line, longer: func() int { return s.longestJSONLine(ctx) }}
-		err = in.each(s.c.Input(ctx), func(text []byte) error {
-			for line := range bytes.SplitSeq(text, []byte("\r")) { // no JSON string contains a CR, so it ends a line too
-				if err := s.sendJSON(ctx, line); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+		longer := func() (int, error) { return longestJSONLine(s.describeTopic(ctx)) }
+		in := lineReader{longest: recordjson.MaxBase64Line, setting: messageLimit, longer: longer}
+		err = in.each(&lfEndings{in: s.c.Input(ctx)}, func(line []byte) error { return s.sendJSON(ctx, line) })
 	case lines:
-		in := lineReader{raw: s.o.raw, longest: protocol.MaxMessageBytes, warn: s.c.Notice}
+		in := lineReader{raw: s.o.raw, longest: protocol.MaxMessageBytes, setting: messageLimit, warn: s.c.Notice}
 		err = in.each(s.c.Input(ctx), func(line []byte) error { return s.sendPlain(ctx, line) })
 	default:
 		for i := 0; i < len(values) && err == nil; i++ {
@@ -259,16 +253,24 @@ func (s *stream) sendJSON(ctx context.Context, line []byte) error {
 	return s.send(ctx, m)
 }
 
-// longestJSONLine returns the bytes of the longest line whose message the topic could accept, or 0 if that is unknown.
-func (s *stream) longestJSONLine(ctx context.Context) int {
+func (s *stream) describeTopic(ctx context.Context) (protocol.TopicInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.c.Patience())
 	defer cancel()
-	topic, err := s.client.DescribeTopic(ctx, s.c.Args[0])
-	if err != nil {
-		return 0
+	return s.client.DescribeTopic(ctx, s.c.Args[0])
+}
+
+// longestJSONLine returns the bytes of the longest line whose message a topic could accept, given the result of
+// describing that topic.
+func longestJSONLine(topic protocol.TopicInfo, err error) (int, error) {
+	if errors.Is(err, protocol.UnknownTopic) {
+		return 0, fmt.Errorf("a line of more than %s needs an existing topic with a raised max_message_bytes: %w",
+			cli.HumanSize(recordjson.MaxBase64Line), err)
+	}
+	if err != nil { // the user may still be able to publish, and the broker then decides
+		return recordjson.MaxLine(protocol.MaxMessageBytes), nil
 	}
 	limit, _ := topic.Settings.Get(protocol.SettingMaxMessageBytes) // without it, the default is too small to matter
-	return recordjson.MaxLine(int(limit))
+	return recordjson.MaxLine(int(limit)), nil
 }
 
 // trimJSONLine removes white space, and the BOM of a concatenated file.
