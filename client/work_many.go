@@ -33,8 +33,9 @@ type SetOptions struct {
 //		return insertAll(ctx, set)
 //	})
 //
-// A set starts when it has Size jobs or 16 MiB, or Wait after its first job. It is never empty, and is sorted by
-// partition and offset. Up to Size times Concurrency jobs are leased and in memory.
+// A set starts when it has Size jobs or 16 MiB, or Wait after its first job; a little later to fill it from a backlog.
+// It is never empty, and is sorted by partition and offset.
+// Up to Size times Concurrency jobs are leased and in memory.
 //
 // Each job keeps its own lease, attempts and result. To give a job its own outcome, settle its delivery, for example
 // with Dead or AckWithResult. The handler's error then settles the others, as in Work. A set is not atomic.

@@ -139,6 +139,28 @@ func TestWorkManyFillsItsSetsAgainUnderABacklog(t *testing.T) {
 	}
 }
 
+func TestWorkManyKeepsItsWaitAfterAFullSet(t *testing.T) {
+	for _, partitions := range []int{1, 8} {
+		testenv.Run(t, func(t *testing.T) {
+			c := testenv.Start(t).Client()
+			_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(partitions))
+			require.NoError(t, err)
+			w := newSetWorker(t, c, 0, "")
+			publishKeys(t, c, 21)
+			var sizes []int
+			w.workFor(time.Minute, client.SetOptions{Size: 20}, func(_ context.Context, set []*client.Delivery) error {
+				sizes = append(sizes, len(set))
+				if len(sizes) == 1 { // this job comes too late for the set of the one that is left
+					time.AfterFunc(time.Second+25*time.Millisecond, func() { publishKeys(t, c, 1) })
+				}
+				time.Sleep(time.Second)
+				return nil
+			})
+			require.Equal(t, []int{20, 1, 1}, sizes)
+		})
+	}
+}
+
 func TestWorkManyMakesFewRequestsForEachSet(t *testing.T) {
 	const jobs = 6400
 	testenv.Run(t, func(t *testing.T) {

@@ -1,6 +1,11 @@
 package queue
 
-import "time"
+import (
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // The workers of a set return one after another. If each sent its settlement and asked for its next job, the broker
 // would get a request for every job, and the next set would be spread over all partitions. So the consumer waits for
@@ -63,5 +68,14 @@ func (c *consumer) endReturnWait() {
 func (c *consumer) refillWait() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.ready.Len() == 0 && !slices.ContainsFunc(c.parts, (*queuePart).hasMore) {
+		return 0
+	}
 	return time.Duration(c.ending.refilled - c.now())
+}
+
+// hasMore reports whether p has ready messages, or is about to deliver some. The caller holds the consumer's mu.
+func (p *queuePart) hasMore() bool {
+	asksForReady := p.asking && p.request.n > 0 && p.request.flags&protocol.CreditWait == 0
+	return asksForReady || p.ready != [protocol.Lanes]uint32{}
 }
