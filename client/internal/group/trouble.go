@@ -138,7 +138,11 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 	case queue.IsPostponed(err):
 		w.delay(minCallPause)
 	case alone:
-		w.holdUp(c, first.Offset, &holdUpCause{kind, first.Offset + uint64(first.Span), err})
+		skipTo := first.Offset + uint64(first.Span)
+		if m.cfg.Load != nil && len(c.removed) > 0 { // the handler may refuse only the gap before the record
+			skipTo = first.Offset
+		}
+		w.holdUp(c, first.Offset, &holdUpCause{kind, skipTo, err})
 		if chosen && !dead {
 			w.delay(delay)
 		}

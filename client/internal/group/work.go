@@ -66,6 +66,7 @@ type worker struct {
 	base    context.Context // parent of the handlers' contexts
 
 	maxRecords int           // of a call, for the speed of the handler
+	overhead   time.Duration // of the latest call with at most firstCallRecords
 	shared     pacer         // of the calls of claims without trouble
 	retries    pacer         // of the other calls
 	patience   time.Duration // see slowRetries
@@ -354,7 +355,11 @@ func (w *worker) adaptSize(records int, took time.Duration) {
 	if records == 0 {
 		return
 	}
-	target := drainTimeout / callsPerDrain
+	// A handler such as a warehouse's load takes long whatever it gets. Smaller calls would only make it fall behind.
+	if records <= firstCallRecords {
+		w.overhead = took
+	}
+	target := max(drainTimeout/callsPerDrain, w.overhead+w.overhead/2)
 	if hold := w.m.cfg.Hold; hold > 0 {
 		target = min(target, hold/callsPerHold)
 	}
