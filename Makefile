@@ -439,6 +439,19 @@ bench: ## Run the Go benchmarks
 state-figures: ## Measure memory and costs at the usual size and at ten times that (a quiet machine; ulimit -n 65536)
 	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/...
 
+COSTS     := $(CURDIR)/bin/costs.jsonl
+COSTS_RUN  = TEST_REQUIRE_TOOLS=1 $(GO) test -C $(1) $(GCFLAGS) -p 1 -count=1 -vet=off -timeout 6h -tags clients \
+	-run '^TestCosts' $(2) -costs '$(COSTS)' -cost-interfaces '$(INTERFACES)' -cost-operations '$(OPERATIONS)' \
+	-cost-cases '$(CASES)' $(if $(SIZE),-cost-size $(SIZE))
+
+.PHONY: costs
+costs: ## Rank the costs of operations through every interface (INTERFACES, OPERATIONS, CASES=REGEXP; SIZE=COUNT; needs .ci/tools sdk)
+	mkdir -p bin && rm -f '$(COSTS)'
+	status=0; \
+	$(call COSTS_RUN,.,./test/testenv/behavior ./cmd/millrace) || status=1; \
+	$(call COSTS_RUN,gateway,./internal/kafka ./internal/sqs) || status=1; \
+	$(GO) test $(GCFLAGS) -count=1 -vet=off -v -run '^TestReportOfCosts$$' ./test/testenv/behavior -costs '$(COSTS)' && exit $$status
+
 check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and compat
 
 figures: build-broker ## Measure millrace alone, and the limits of this machine (a few minutes, a quiet machine)

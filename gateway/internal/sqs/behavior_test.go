@@ -51,26 +51,33 @@ func TestBehaviorOverSQS(t *testing.T) {
 				return err
 			}},
 		},
-		Lacks: map[behavior.Feature]string{
-			behavior.Streams:    "SQS has only queues",
-			behavior.Outages:    "that is up to the program",
-			behavior.Matching:   "a queue has no such attribute",
-			behavior.Snoozing:   "every receive counts",
-			behavior.Statuses:   "SQS has no such action",
-			behavior.Priorities: "a send has no such parameter",
-			behavior.TTLs:       "a send has no such parameter",
-			behavior.Positions:  "a send returns only a MessageId",
-			behavior.IDs:        "only FIFO queues take them, and they report neither duplicates nor conflicts",
-			behavior.Cancelling: "SQS has no such action",
-			behavior.Rejecting:  "SQS has no such action",
-			behavior.Redriving:  "a move task needs a dead-letter topic that is a queue; see move_test.go",
-			behavior.Fencing:    "an old receipt deletes its message",
-			behavior.Releasing:  "every receive counts",
-			behavior.FreeStop:   "every receive counts",
-			behavior.Reasons:    "a change of visibility has no such parameter",
-			behavior.RetryDelay: "a visibility is whole seconds, and the queue's backoff follows it",
-		},
+		Lacks: lacking,
 	})
+}
+
+var lacking = map[behavior.Feature]string{
+	behavior.Streams:    "SQS has only queues",
+	behavior.Outages:    "that is up to the program",
+	behavior.Matching:   "a queue has no such attribute",
+	behavior.Snoozing:   "every receive counts",
+	behavior.Statuses:   "SQS has no such action",
+	behavior.Priorities: "a send has no such parameter",
+	behavior.TTLs:       "a send has no such parameter",
+	behavior.Positions:  "a send returns only a MessageId",
+	behavior.IDs:        "only FIFO queues take them, and they report neither duplicates nor conflicts",
+	behavior.Cancelling: "SQS has no such action",
+	behavior.Rejecting:  "SQS has no such action",
+	behavior.Redriving:  "a move task needs a dead-letter topic that is a queue; see move_test.go",
+	behavior.Fencing:    "an old receipt deletes its message",
+	behavior.Releasing:  "every receive counts",
+	behavior.FreeStop:   "every receive counts",
+	behavior.Reasons:    "a change of visibility has no such parameter",
+	behavior.RetryDelay: "a visibility is whole seconds, and the queue's backoff follows it",
+}
+
+func TestCostsThroughSQS(t *testing.T) {
+	in := behavior.Interface{Driver: driver{}, Queue: "sqs", Lacks: lacking}
+	behavior.Measure(t, behavior.Subject{Name: "sqs", Speak: behavior.SQS, Interface: in})
 }
 
 // driver uses the Go SDK. The nil Driver stands for the features that SQS lacks.

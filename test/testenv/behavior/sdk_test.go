@@ -33,13 +33,6 @@ func (k sdk) command(env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func output(t *testing.T, cmd *exec.Cmd) string {
-	t.Helper()
-	p := system.Start(t, cmd)
-	require.Zero(t, p.Wait(t), "%s\n%s%s", cmd, &p.Stdout, &p.Stderr)
-	return p.Stdout.String()
-}
-
 // install builds the packages as a release does. httptools comes from the environment of .ci/tools.
 const install = `
 VERSION=1.2.3-rc.1 "$ROOT/deploy/release/packages.sh" .
@@ -55,17 +48,29 @@ ln -s "$tools"/{@opentelemetry,@types,pg} node_modules
 "$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --lib es2025 --typeRoots "$tools/@types" --types node {examples,test}/*.ts
 `
 
-func TestSDK(t *testing.T) {
+func installSDKs(t *testing.T) []sdk {
 	root, err := filepath.Abs("../../..")
 	require.NoError(t, err)
 	dir, node := t.TempDir(), system.Tool(t, "node")
 	cmd := exec.Command("bash", "-ec", install)
 	cmd.Dir, cmd.Env = dir, []string{"ROOT=" + root, "PYTHON=" + system.Tool(t, root+"/bin/tools/.python/bin/python3")}
 	output(t, cmd)
-	sdks := []sdk{
+	return []sdk{
 		{"python", dir, dir + "/venv/bin/python3", "mailer.py", "driver.py", "test_client.py", root + "/client/python/examples/mailer.py", []string{"plain", "async"}},
 		{"typescript", dir, node, "examples/mailer.js", "test/driver.js", "test/client.test.js", root + "/client/typescript/examples/mailer.ts", []string{"async"}},
 	}
+}
+
+func TestCostsOfTheSDKs(t *testing.T) {
+	SkipUnlessMeasuring(t, "python", "typescript")
+	for _, k := range installSDKs(t) {
+		in, pid := k.startDriver(t, k.handlers[0])
+		Measure(t, Subject{Name: k.name, Speak: HTTP, Interface: in, PID: pid})
+	}
+}
+
+func TestSDK(t *testing.T) {
+	sdks := installSDKs(t)
 	t.Run("environment", func(t *testing.T) { testPreparedEnvironment(t, sdks) })
 	// The first group keeps the processors busy, which would delay the jobs of the second.
 	t.Run("programs", func(t *testing.T) {
@@ -84,7 +89,7 @@ func TestSDK(t *testing.T) {
 	})
 }
 
-func (k sdk) startDriver(t *testing.T, handler string) Interface {
+func (k sdk) startDriver(t *testing.T, handler string) (in Interface, pid int) {
 	p := system.Start(t, k.command(nil, k.driver, handler))
 	system.Await(t, "the driver's port", func() bool { return p.Exited() || strings.HasSuffix(p.Stdout.String(), "\n") })
 	t.Cleanup(func() {
@@ -92,14 +97,14 @@ func (k sdk) startDriver(t *testing.T, handler string) Interface {
 			t.Logf("%s:\n%s", p.Cmd, &p.Stderr)
 		}
 	})
-	return sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
+	return sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface(), p.Cmd.Process.Pid
 }
 
 // testBehavior runs each case once, taking the layouts and the kinds of handler in turn. TEST_SOAK runs them all.
 func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 	layouts := []layout{{3, 4}, {1, 4}, {1, 1}}
 	for h, handler := range k.handlers {
-		in := k.startDriver(t, handler)
+		in, _ := k.startDriver(t, handler)
 		in.checkManual(t)
 		for i, c := range slices.Concat(in.cases(), faultCases, batchCases, flowFaultCases) {
 			for j, l := range layouts {

@@ -1,5 +1,3 @@
-//go:build clients
-
 package behavior
 
 import (
@@ -12,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
@@ -28,6 +28,13 @@ type processes struct {
 }
 
 var hosts atomic.Int32
+
+func output(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	p := system.Start(t, cmd)
+	require.Zero(t, p.Wait(t), "%s\n%s%s", cmd, &p.Stdout, &p.Stderr)
+	return p.Stdout.String()
+}
 
 // newRealScene is newScene with processes. The driver reaches their HTTP API.
 func newRealScene(t *testing.T, in Interface, l layout, binary string) *scene {
