@@ -17,6 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -480,7 +481,7 @@ func TestTableForgetsKeysWhoseTombstonesItMissed(t *testing.T) {
 			k.ensure(opts...)
 			k.batch("a", "", "b", value)
 			k.expireTombstones()
-			for f, err := range k.c.Frames(within(k.t), "t", client.From(protocol.At(1)), client.Until(protocol.End)) {
+			for f, err := range raw.Of(k.c).Frames(within(k.t), "t", client.From(protocol.At(1)), client.Until(protocol.End)) {
 				require.NoError(k.t, err)
 				require.EqualValues(k.t, 2, f.Header().RecordCount(), "no gap lies before the frame")
 			}

@@ -498,3 +498,17 @@ func TestALetterStaysWhileItsGroupHasClassicMembers(t *testing.T) {
 		s.requireLetterStays("the group has Kafka members")
 	})
 }
+
+func TestAcceptingRemovedRecordsSkipsNoOther(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		s.publishValues("a", "one", "two", "three")
+		s.seekGroup("totals", "a", 1)
+		_, err := s.cl.TrimTopic(s.Context(), "a", 0, protocol.End, false)
+		require.NoError(s, err)
+		s.publishValues("a", "bad")
+		w := s.workGroup("totals", "a", errors.New("records were removed"))
+		defer w.stop()
+		require.Empty(s, w.take())
+		require.EqualValues(s, 3, s.groupActivity("totals").Failing[0].SkipTo)
+	})
+}

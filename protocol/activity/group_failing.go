@@ -23,7 +23,7 @@ type FailingRecord struct {
 	Error     string    `json:"error,omitzero" doc:"Of the last attempt. Absent if the user may not read the topic."`
 
 	Kind       string `json:"kind" doc:"What has failed: handler, damage, letter or resume."`
-	SkipTo     uint64 `json:"skip_to" doc:"The offset after the record, or after the damage."`
+	SkipTo     uint64 `json:"skip_to" doc:"The offset after the record or the damage, or after removed records that precede the record."`
 	OwnOffsets bool   `json:"own_offsets,omitzero" doc:"The application stores the offsets, so a seek has no effect."`
 }
 

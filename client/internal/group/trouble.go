@@ -139,7 +139,7 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 		w.delay(minCallPause)
 	case alone:
 		skipTo := first.Offset + uint64(first.Span)
-		if m.cfg.Load != nil && len(c.removed) > 0 { // the handler may refuse only the gap before the record
+		if len(c.removed) > 0 { // the handler may refuse only the gap before the record
 			skipTo = first.Offset
 		}
 		w.holdUp(c, first.Offset, &holdUpCause{kind, skipTo, err})

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"testing"
 	"text/tabwriter"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
