@@ -19,12 +19,8 @@ import (
 // calls, and each of the others has calls of its own; see trouble.go.
 
 const (
-	maxCallRecords   = 10_000
-	maxCallBytes     = 4 << 20 // after decompression; a call ends with the record that reaches it
-	firstCallRecords = 2       // until the handler's speed is known
-	maxCallGrowth    = 128     // a few records may be cheaper than the rest
-	callsPerHold     = 5       // a call should take at most this fraction of Config.Hold
-	callsPerDrain    = 3       // and of drainTimeout
+	maxCallRecords = 10_000
+	maxCallBytes   = 4 << 20 // after decompression; a call ends with the record that reaches it
 
 	// drainTimeout is how long the running call keeps its context after a stop.
 	drainTimeout = 30 * time.Second
@@ -65,8 +61,7 @@ type worker struct {
 	handler Handler
 	base    context.Context // parent of the handlers' contexts
 
-	maxRecords int           // of a call, for the speed of the handler
-	overhead   time.Duration // of the latest call with at most firstCallRecords
+	size       callSize
 	shared     pacer         // of the calls of claims without trouble
 	retries    pacer         // of the other calls
 	patience   time.Duration // see slowRetries
@@ -100,7 +95,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, en
 	defer drain.Stop()
 	defer context.AfterFunc(ctx, func() { drain.Reset(drainTimeout) })()
 
-	w := &worker{m: m, handler: handler, maxRecords: firstCallRecords, shared: newPacer(), retries: newPacer()}
+	w := &worker{m: m, handler: handler, size: callSize{limit: firstCallRecords}, shared: newPacer(), retries: newPacer()}
 	w.base = context.WithValue(base, callKey{}, Call{Group: cfg.Group})
 	defer w.endCall() // also if the handler ends the goroutine
 	for ctx.Err() == nil {
@@ -148,7 +143,7 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 			if err := w.takeFrom(c); err != nil {
 				return 0, err
 			}
-			if retry && w.records > 0 || w.records >= w.maxRecords || w.bytes >= maxCallBytes {
+			if retry && w.records > 0 || w.records >= w.size.limit || w.bytes >= maxCallBytes {
 				break
 			}
 		}
@@ -205,7 +200,7 @@ func (w *worker) takeFrom(c *claim) error {
 		m.free(b)
 		return err
 	}
-	limit := w.maxRecords
+	limit := w.size.limit
 	if c.trouble.isolated() {
 		limit = min(limit, c.trouble.limit)
 	}
@@ -309,7 +304,7 @@ func (w *worker) run(ctx context.Context, first wire.Record) {
 	err := queue.Call(ctx, w.handler, records)
 	switch {
 	case err == nil:
-		w.adaptSize(len(records), time.Duration(m.now()-began))
+		w.size.adapt(len(records), time.Duration(m.now()-began), m.cfg.Hold)
 		w.succeed()
 	case ctx.Err() == nil:
 		w.fail(ctx, &first, err)
@@ -346,26 +341,6 @@ func (w *worker) watch(cancel context.CancelCauseFunc) bool {
 	defer w.m.mu.Unlock()
 	w.m.cancelCall = cancel
 	return w.m.err == nil && !slices.ContainsFunc(w.shares, func(s share) bool { return !s.batch.Held() })
-}
-
-// adaptSize sizes later calls by the time that one took, so that a handler that is slow for each record exceeds
-// neither Config.Hold nor drainTimeout when it falls behind. If the time is mostly overhead, each larger call corrects
-// the estimate.
-func (w *worker) adaptSize(records int, took time.Duration) {
-	if records == 0 {
-		return
-	}
-	// A handler such as a warehouse's load takes long whatever it gets. Smaller calls would only make it fall behind.
-	if records <= firstCallRecords {
-		w.overhead = took
-	}
-	target := max(drainTimeout/callsPerDrain, w.overhead+w.overhead/2)
-	if hold := w.m.cfg.Hold; hold > 0 {
-		target = min(target, hold/callsPerHold)
-	}
-	fitting := math.Ceil(float64(records) * float64(target) / float64(max(took, 1)))
-	trusted := max(w.maxRecords, records*maxCallGrowth)
-	w.maxRecords = max(int(min(fitting, float64(trusted), maxCallRecords)), 1)
 }
 
 // endCall commits what was handled of the call, and leaves the other records to their claims.

@@ -3,7 +3,6 @@ package group
 import (
 	"bytes"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,19 +26,4 @@ func TestMalformedRecordsLeaveNothingInTheBuffer(t *testing.T) {
 	require.Error(t, w.decode(b, maxCallRecords))
 	require.NotZero(t, cap(w.buffer), "the frame was decompressed")
 	require.Empty(t, w.buffer)
-}
-
-func TestCallsGrowIfTheHandlerIsSlowWhateverItGets(t *testing.T) {
-	sizeAfterCalls := func(took func(records int) time.Duration) int {
-		w := &worker{m: idler(5 * time.Minute), maxRecords: firstCallRecords}
-		w.adaptSize(1, time.Second) // one quick call does not count for ever
-		for range 40 {
-			w.adaptSize(w.maxRecords, took(w.maxRecords))
-		}
-		return w.maxRecords
-	}
-	fixedCost := func(int) time.Duration { return 15 * time.Second }
-	require.Equal(t, maxCallRecords, sizeAfterCalls(fixedCost))
-	costForEachRecord := func(records int) time.Duration { return time.Duration(records) * 8 * time.Second }
-	require.Equal(t, 3, sizeAfterCalls(costForEachRecord), "these still finish at a stop")
 }
