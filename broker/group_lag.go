@@ -4,12 +4,23 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/commits"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in
 // every partition: where it has no position, by all the records that are kept.
 func (t *Topic) Knows(group string) bool {
 	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.Groups().Knows(group) })
+}
+
+// WithoutAborted takes the aborted messages out of a lag in the partition. The result is still an upper bound, because
+// only reading would find the compacted messages, and those that are meant for a queue.
+func (p *Partition) WithoutAborted(l commits.Lag) commits.Lag {
+	l.Records -= p.Tracker().CountAborted(l.End-l.Records, l.End)
+	if l.Records == 0 && l.Millis != protocol.LagUnknownMillis {
+		l.Millis = 0
+	}
+	return l
 }
 
 // EachGroup calls f for each group that the topic knows, with its lag in all partitions that can be read and
@@ -51,7 +62,7 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 			}
 			l, ok := known[from]
 			if !ok {
-				l = commits.LagOf(log, from, now)
+				l = p.WithoutAborted(commits.LagOf(log, from, now))
 				known[from] = l
 			}
 			sum.records += l.Records

@@ -23,9 +23,8 @@ type Rewind struct {
 type Rewound struct {
 	Partition uint32
 	From      uint64 // the first offset of the replay
-	// Messages counts the finished messages from there on that match the queue's filter. It is an upper bound: the finished
-	// steps of flows do not run again, and of a very long range the broker compares only the beginning with the filter.
-	Messages uint64
+	Messages  uint64 // at most this many finished messages run again
+	Waiting   uint64 // the ready and retrying jobs, which start over with all their attempts
 	// Truncated means that the replay begins at the oldest retained message, and that earlier ones were removed. It is
 	// false if the user may not describe the topic.
 	Truncated bool
@@ -56,7 +55,8 @@ func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
 	for _, it := range items {
 		if it.Status == protocol.OK {
 			start := starts[it.Partition]
-			done = append(done, Rewound{Partition: it.Partition, From: it.Start, Messages: it.Records, Truncated: start > 0 && it.Start <= start})
+			done = append(done, Rewound{Partition: it.Partition, From: it.Start, Messages: it.Records, Waiting: it.Dirty,
+				Truncated: start > 0 && it.Start <= start})
 		}
 	}
 	return done, rewindFailure("the rewind", r.Topic, r.Queue, rpc.FailedItems(items))

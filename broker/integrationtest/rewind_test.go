@@ -74,7 +74,7 @@ func TestARewindReplaysFromItsPositionAndKeepsEarlierJobs(t *testing.T) {
 		})
 		preview, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q", To: protocol.At(2), Preview: true})
 		require.NoError(s, err)
-		require.Equal(s, []client.Rewound{{From: 2, Messages: 2}}, preview)
+		require.Equal(s, []client.Rewound{{From: 2, Messages: 2, Waiting: 1}}, preview)
 		require.Zero(s, s.rewind(protocol.End).Messages)
 		require.Empty(s, s.received())
 
@@ -422,7 +422,7 @@ func TestARewindCountsWhatItsFilterTakesAndReportsItAsReplayed(t *testing.T) {
 		s.sendEvents("a")
 		preview, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "t", Queue: "q", Preview: true})
 		require.NoError(s, err)
-		require.Equal(s, []client.Rewound{{Messages: 2}}, preview)
+		require.Equal(s, []client.Rewound{{Messages: 2, Waiting: 1}}, preview)
 		require.Equal(s, preview[0], s.rewind(protocol.Start))
 
 		s.sendEvents("a")

@@ -116,6 +116,7 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
 	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
+	r.Lag -= p.Tracker().CountAborted(g.next, g.now.end)
 	r.Transaction = p.Tracker().HoldingTransaction()
 	if g.committed != offset.None {
 		r.Removed = g.next - g.committed

@@ -203,13 +203,7 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 		if f.Index() > last {
 			return logread.ErrSearchEnded
 		}
-		if prelude := f.Prelude(); prelude.Opcode == protocol.ControlNone {
-			if m, matters := markFor(generation, f, &prelude); matters {
-				m.skip = m.skip && !flow.MayHaveReplaced(&prelude, p.partLog.Compacts())
-				read.marks = append(read.marks, m)
-			}
-			read.marks = appendStepMarks(read.marks, generation, f, &prelude)
-		}
+		read.marks = p.appendMarks(read.marks, generation, f)
 		read.bytes += int64(len(f))
 		if read.bytes >= p.rt.Scaled(backfillStepBytes) {
 			read.last = f.Index()
@@ -221,6 +215,19 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 		err = nil
 	}
 	return read, err
+}
+
+// appendMarks appends the marks that a stored frame has for the queue with that generation.
+func (p *Core) appendMarks(marks []frameMark, generation uint32, f protocol.Frame) []frameMark {
+	prelude := f.Prelude()
+	if prelude.Opcode != protocol.ControlNone {
+		return marks
+	}
+	if m, matters := markFor(generation, f, &prelude); matters {
+		m.skip = m.skip && !flow.MayHaveReplaced(&prelude, p.partLog.Compacts())
+		marks = append(marks, m)
+	}
+	return appendStepMarks(marks, generation, f, &prelude)
 }
 
 // advanceBackfill applies the marks that one step has read. Once the old frames are done, it applies those of the

@@ -68,6 +68,7 @@ func (st *state) FilterOutdated(generation uint32) bool {
 func (st *state) LogFilter(r *protocol.FilterRecord) {
 	q := st.queues[r.Generation]
 	q.extend(r.Base)
+	q.rewinds.passUnfinished(r)
 	passed, filtered := q.applyFilter(r, st.part.partLog.Visible().Index)
 	q.countEntered(r.Base, passed)
 	q.meter.KeepOut(filtered)

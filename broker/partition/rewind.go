@@ -16,14 +16,14 @@ import (
 // Rewound is the result of a rewind in one partition.
 type Rewound struct {
 	From     uint64 // the first offset that is replayed
-	Messages uint64 // the settled messages from there on, except those that the filter is known to keep out
+	Messages uint64 // the settled messages from there on, except those that the replay is known to leave out
+	Waiting  uint64 // the ready and retrying jobs, which start over
 	Index    uint64 // of the last record, which may not be committed yet; 0 = there is none
 }
 
 // Rewind makes a queue deliver its messages again from a position, as far as they existed when the request was issued
 // (see package binding). The replay begins when the queue's running jobs have ended. With preview it only counts the
-// messages. An exact count for a queue with a filter means reading them, which stops at countUntil, a steady time from
-// RewindCountDeadline.
+// messages. That means reading them, which stops at countUntil, a steady time from RewindCountDeadline.
 func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, preview bool, countUntil int64) (done Rewound, err error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
@@ -44,7 +44,7 @@ func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, pr
 	from = min(from, issued.Limit(to))
 
 	// Count now, because the count looks at settled messages, and the replay makes all of them unsettled.
-	unmatched := opened.countUnmatched(ctx, from, countUntil)
+	leftOut := opened.countLeftOut(ctx, from, countUntil)
 
 	open := opened.lockBound
 	if preview {
@@ -56,7 +56,7 @@ func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, pr
 	}
 	done, err = q.requestRewind(rewindRequest{to: to, from: from, issued: issued, preview: preview})
 	q.state.unlock(q)
-	done.Messages -= min(done.Messages, unmatched)
+	done.Messages -= min(done.Messages, leftOut)
 	if err == nil && done.Index != 0 {
 		log.RequestSync()
 		q.refresh(true) // wakes a consumer, since jobs may be ready
@@ -94,6 +94,7 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 	}
 	unsettled, _ := q.machine.Unsettled(done.From, end)
 	done.Messages = end - done.From - unsettled
+	done.Waiting = q.waitingJobs()
 	if r.preview {
 		return done, nil
 	}

@@ -21,7 +21,8 @@ import (
 func (st *state) saveReplays(dst []byte) []byte {
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
 		q := st.queues[generation]
-		if !q.awaitsMessages() { // no backfill will need it again
+		// Neither a backfill nor the filter will need them again.
+		if !q.awaitsMessages() && q.machine.End() >= q.rewinds.unfinishedEnd() {
 			q.rewinds.unfinished = nil
 		}
 		historyEnd, _ := q.machine.History()

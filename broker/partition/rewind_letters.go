@@ -38,6 +38,11 @@ func (list deaths) firstAfter(offset uint64) int {
 	return sort.Search(len(list), func(i int) bool { return list[i].end > offset })
 }
 
+func (list deaths) contains(offset uint64) bool {
+	i := list.firstAfter(offset)
+	return i < len(list) && list[i].first.Offset <= offset
+}
+
 // find returns the range that has the dying message m, if m died before the replay began. It returns nil if m has died
 // during the replay.
 func (list deaths) find(m queue.Dying) *death {

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"iter"
 	"math"
 	"sort"
 
@@ -28,7 +29,8 @@ type rewinds struct {
 	floor, end uint64 // the offsets that the new machine has to take again
 	letters    int64  // see letters.LetterSource.Since
 
-	// unfinished is the messages of the replayed range that were unsettled. The backfill keeps those among the steps of flows.
+	// unfinished is the messages of the replayed range that were unsettled. They stay in the queue, even if they are
+	// steps of flows or do not match the filter.
 	unfinished flow.Ranges
 	deaths     deaths
 }
@@ -52,6 +54,42 @@ func (w *rewinds) awaitedFrom() uint64 {
 		return math.MaxUint64
 	}
 	return w.from
+}
+
+// unfinishedFrom returns the ranges of unfinished jobs that end after an offset.
+func (w *rewinds) unfinishedFrom(offset uint64) flow.Ranges {
+	first := sort.Search(len(w.unfinished), func(i int) bool { return w.unfinished[i].End > offset })
+	return w.unfinished[first:]
+}
+
+// unfinishedEnd returns the offset after the last unfinished job, or 0.
+func (w *rewinds) unfinishedEnd() uint64 {
+	if len(w.unfinished) == 0 {
+		return 0
+	}
+	return w.unfinished[len(w.unfinished)-1].End
+}
+
+// passUnfinished changes a FILTER record of a replay so that it lets in the jobs that were waiting before the rewind.
+// They may have entered under another filter, and have never finished. Dying jobs have, and are owed their letters.
+func (w *rewinds) passUnfinished(r *protocol.FilterRecord) {
+	unfinished := w.unfinishedFrom(r.Base)
+	if len(unfinished) == 0 || unfinished[0].Base >= r.End() {
+		return
+	}
+	passed := make([]byte, (r.Records+7)/8)
+	copy(passed, r.Passed)
+	for _, jobs := range unfinished {
+		if jobs.Base >= r.End() {
+			break
+		}
+		for offset := max(jobs.Base, r.Base); offset < min(jobs.End, r.End()); offset++ {
+			if bit := offset - r.Base; !w.deaths.contains(offset) {
+				passed[bit/8] |= 1 << (bit % 8)
+			}
+		}
+	}
+	r.Passed = string(passed)
 }
 
 // rewindIsDue reports whether a requested rewind can begin now. It must wait for the queue's running jobs and for a
@@ -128,9 +166,13 @@ func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 	st, w := q.state, &q.rewinds
 	q.flows.Batches.ForgetByAddress(r.From, r.End)
 	parents := q.flows.Batches.ActiveParents(q.machine)
+	unreached := w.unfinishedFrom(r.End) // by the previous replay, whose filter is behind
 	w.unfinished = nil
 	for base, end := range q.machine.UnsettledRanges(r.From, r.End) {
 		w.unfinished = w.unfinished.Add(flow.Range{Base: base, End: end})
+	}
+	for _, jobs := range unreached {
+		w.unfinished = w.unfinished.Add(flow.Range{Base: max(jobs.Base, r.End), End: jobs.End})
 	}
 	w.deaths = q.collectDeaths(r.From)
 	config := queue.ConfigOf(q.part.topic.Name(), &q.spec)
@@ -144,10 +186,8 @@ func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 		q.skipFinished(parent, parent+1)
 	}
 	// The backfill cannot recognize the redriven copies of dead steps, so the finished ones are skipped here.
-	for _, other := range st.queues {
-		for _, copies := range other.flows.Batches.Copies() {
-			q.skipFinished(copies.Base, copies.End)
-		}
+	for copies := range st.copiesOfSteps() {
+		q.skipFinished(copies.Base, copies.End)
 	}
 	// Clear the pattern first, so that setting it again makes the filter start at r.From.
 	q.filter.Set("", 0)
@@ -160,6 +200,19 @@ func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 	st.startBackfill(q, index-1)
 }
 
+// copiesOfSteps yields the redriven copies of the dead steps of all queues.
+func (st *state) copiesOfSteps() iter.Seq[flow.Range] {
+	return func(yield func(flow.Range) bool) {
+		for _, q := range st.queues {
+			for _, copies := range q.flows.Batches.Copies() {
+				if !yield(copies) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // skipFinished keeps the messages of [base, end) out of a rewind's replay if they were settled or dying when it began.
 // It is for the jobs of flows, which must not run twice. Messages that were still unsettled have not finished their
 // first run, so they stay in the queue.
@@ -167,8 +220,7 @@ func (q *queueState) skipFinished(base, end uint64) {
 	w := &q.rewinds
 	base, end = max(base, w.replayed), min(end, w.end)
 	w.deaths.keep(base, end)
-	first := sort.Search(len(w.unfinished), func(i int) bool { return w.unfinished[i].End > base })
-	for _, r := range w.unfinished[first:] {
+	for _, r := range w.unfinishedFrom(base) {
 		if r.Base >= end {
 			break
 		}

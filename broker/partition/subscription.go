@@ -92,7 +92,8 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		q.setSpec(r.Spec)
 		q.filter.Set(r.Spec.Match, max(r.Start, q.machine.Start()))
 		if r.Spec.Match == "" || q.filtersBacklog(r) {
-			q.backlog.FilterChanged(formerFilter, r.Spec.Match, q.filter.Limit())
+			// A replay lets its unfinished jobs pass unexamined, also those that it has not reached yet.
+			q.backlog.FilterChanged(formerFilter, r.Spec.Match, max(q.filter.Limit(), q.rewinds.unfinishedEnd()))
 		} else if match.Narrows(formerFilter, r.Spec.Match) {
 			q.backlog = filters.Backlog{} // what an earlier change left to examine must not meet this filter
 		}

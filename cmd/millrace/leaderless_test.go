@@ -147,7 +147,7 @@ func TestTopicsRmDoesNotCountOnANodeThatIsCutOff(t *testing.T) {
 			assert.Equal(t, cli.ExitTimeout, got.code, got.stderr)
 			assert.Empty(t, got.stdout)
 			got = run(line + " --addr " + c.Nodes[1].Addr + "," + c.Nodes[0].Addr)
-			assert.Contains(t, got.stdout, "t: 3 partitions, 3 records,", got.stderr)
+			assert.Contains(t, got.stdout, "t: 3 partitions, at most 3 records,", got.stderr)
 		}
 	})
 }

@@ -30,7 +30,7 @@ var rewindCommand = cli.Command{
 		"resolved in each partition (millrace help positions).\n" +
 		"# Workers and publishers\n" +
 		"Workers stay connected. In each partition, the running jobs end first, and no other job starts until then. " +
-		"Unfinished jobs get all their attempts back. They stay in the queue, except those from POSITION on that the filter does not match. " +
+		"Unfinished jobs stay in the queue, and get all their attempts back. " +
 		"Replayed messages do not count toward max_backlog.\n" +
 		"# Withdrawing\n" +
 		"--withdraw cancels a rewind that waits for running jobs, and takes the finished jobs that wait for their replay out of the queue. " +
@@ -128,7 +128,7 @@ func rewind(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind
 // describeRewind returns a sentence that begins with action, and a line for each partition.
 func describeRewind(action string, r client.Rewind, result manage.RewindResult) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s up to %s in the queue %s of %s", action, cli.Plural(int(result.Messages), "finished message"), r.Queue, r.Topic)
+	fmt.Fprintf(&b, "%s at most %s in the queue %s of %s", action, cli.Plural(int(result.Messages), "finished message"), r.Queue, r.Topic)
 	if result.Match != "" {
 		fmt.Fprintf(&b, ", through its filter %s", result.Match)
 	}
@@ -137,6 +137,10 @@ func describeRewind(action string, r client.Rewind, result manage.RewindResult) 
 		if p.Truncated {
 			b.WriteString("; earlier messages have been removed")
 		}
+	}
+	if result.Waiting > 0 {
+		fmt.Fprintf(&b, "\nIt also restarts %s at once, with all attempts.",
+			cli.Plural(int(result.Waiting), "waiting job"))
 	}
 	if result.Running > 0 {
 		fmt.Fprintf(&b, "\nThe queue has %s. A partition starts no other job until its running ones have ended.", cli.Plural(int(result.Running), "running job"))

@@ -50,7 +50,7 @@ func TestAChangeOfSettingsSaysWhatItRemoves(t *testing.T) {
 			"retention=1h retention_bytes=250KiB":          "removes 7 messages",
 			"retention=1h archive=yes":                     "moves 7 messages (68.9 KiB) of t to its archive\n",
 			"retention=1h archive=yes archive_bytes=64KiB": "removes 7 messages (68.9 KiB) from the archive of t\n",
-			"cleanup=compact":                              "t keeps only the latest message of each key; it has up to 49 messages\n",
+			"cleanup=compact":                              "t keeps only the latest message of each key; it has at most 49 messages\n",
 		} {
 			require.Contains(t, warningsOf(t, b, "topics set t --dry-run "+settings), want, settings)
 		}
@@ -78,7 +78,7 @@ func TestARemovalIsAnUpperBoundWhileAQueueMayHoldMessages(t *testing.T) {
 		const change = "topics set t retention_bytes=98KiB --dry-run"
 		require.Contains(t, warningsOf(t, b, change), "removes 21 messages")
 		must(t, b, "", "queues", "create", "t", "idle", "--from", "start")
-		require.Contains(t, warningsOf(t, b, change), "removes up to 21 messages")
+		require.Contains(t, warningsOf(t, b, change), "removes at most 21 messages")
 	})
 }
 
@@ -167,14 +167,14 @@ func requireAsks(t *testing.T, b *brokertest.Broker, line, name, removal string)
 
 func TestAChangeThatRemovesMessagesAsksFirst(t *testing.T) {
 	for _, c := range []struct{ line, name, removal string }{
-		{"topics set t retention=1m", "t", "removes up to 3 messages"},
+		{"topics set t retention=1m", "t", "removes at most 3 messages"},
 		{"topics set t retention_bytes=25KiB", "t", "removes 3 messages"},
-		{"topics set t ttl=1m", "t", "expires up to 3 unfinished jobs"},
-		{"topics set t cleanup=compact", "t", "it has up to 5 messages"},
-		{"queues set t q retain=no", "q", "removes up to 3 unfinished jobs of q"},
-		{"queues set t q --match type=a", "q", "removes up to 5 unfinished jobs of q"},
-		{"queues set t q latest=yes", "q", "removes up to 4 unfinished jobs of q"},
-		{"queues set t q disconnect_timeout=1d", "q", "removes up to 5 unfinished jobs of q"},
+		{"topics set t ttl=1m", "t", "expires at most 3 unfinished jobs"},
+		{"topics set t cleanup=compact", "t", "it has at most 5 messages"},
+		{"queues set t q retain=no", "q", "removes at most 3 unfinished jobs of q"},
+		{"queues set t q --match type=a", "q", "removes at most 5 unfinished jobs of q"},
+		{"queues set t q latest=yes", "q", "removes at most 4 unfinished jobs of q"},
+		{"queues set t q disconnect_timeout=1d", "q", "removes at most 5 unfinished jobs of q"},
 	} {
 		t.Run(c.line, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {

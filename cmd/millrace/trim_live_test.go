@@ -32,7 +32,7 @@ func TestATrimCountsArchivedMessages(t *testing.T) {
 		require.Equal(t, 2, strings.Count(got.stdout, `"start":3,"records":3,`), got.stdout)
 		require.Contains(t, got.stderr, "would be removed, including archived messages")
 		did := talk(b, "arc\n", "topics", "trim", "arc", "--to", "3", "-o", "json")
-		require.Regexp(t, `removes 6 records \(.*\) of arc, including archived messages`, did.stderr)
+		require.Regexp(t, `removes at most 6 records \(.*\) of arc, including archived messages`, did.stderr)
 		require.Equal(t, got.stdout, did.stdout)
 		require.Contains(t, count(), `{"records":10,`)
 

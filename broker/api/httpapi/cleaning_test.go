@@ -75,10 +75,10 @@ func TestAPreviewCountsTheJobsThatASettingRemoves(t *testing.T) {
 		}
 		testenv.Sleep(2 * time.Second)
 		a.ok("PATCH /v1/topics/t?preview=true", `{"settings":{"ttl":"1s"}}`).has("removal.expired_jobs", "3")
-		const warning = "this change removes up to 2 unfinished jobs of q: all but the newest of each key"
+		const warning = "this change removes at most 2 unfinished jobs of q: all but the newest of each key"
 		a.ok("PATCH /v1/topics/t/queues/q?preview=true", `{"settings":{"latest":true}}`).has("warning", warning)
 		a.ok("PATCH /v1/topics/t/queues/q?preview=true", `{"match":"type=a"}`).
-			has("warning", "this change removes up to 3 unfinished jobs of q: those that do not match the new filter")
+			has("warning", "this change removes at most 3 unfinished jobs of q: those that do not match the new filter")
 		a.ok("GET /v1/topics/t/queues/q").has("settings.latest", "")
 	})
 }

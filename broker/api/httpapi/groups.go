@@ -16,7 +16,7 @@ type groupSummary struct {
 	State       string                  `json:"state" enum:"empty,gathering,reconciling,stable"`
 	MemberCount uint32                  `json:"member_count"`
 	Topics      []string                `json:"topics"`
-	Lag         uint64                  `json:"lag" doc:"Messages, in all partitions."`
+	Lag         uint64                  `json:"lag" doc:"At most this many messages wait, in all partitions. Compacted messages, and those meant for a queue, count too."`
 	LagSeconds  float64                 `json:"lag_seconds" doc:"Of the partition that is furthest behind."`
 	Unreadable  int                     `json:"partitions_unreadable,omitzero" doc:"Partitions that the lag leaves out."`
 	Activity    *activity.GroupActivity `json:"activity,omitzero" doc:"In a list with activity=true."`
@@ -178,6 +178,8 @@ type seekInput struct {
 
 type seekResult struct {
 	Partitions []seekPartition `json:"partitions"`
+	Repeated   uint64          `json:"repeated_at_most" doc:"At most this many messages are read again."`
+	Skipped    uint64          `json:"skipped_at_most" doc:"At most this many messages are skipped."`
 	Time       string          `json:"time,omitzero" doc:"The time that the position was understood as, in UTC. Absent if the position is no time."`
 }
 
@@ -209,13 +211,20 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 			to[i].Position = protocol.At(in.Offsets[i])
 		}
 	}
-	items, err := a.SeekGroup(a.ctx, in.Group, in.Topic, to, in.Preview)
-	out := seekResult{Partitions: make([]seekPartition, len(items))}
+	seek, err := manage.PreviewSeek(a.ctx, a.Client, in.Group, in.Topic, to)
+	if err == nil && !in.Preview {
+		err = seek.Apply(a.ctx, a.Client)
+	}
+	if err != nil {
+		return seekResult{}, err
+	}
+	out := seekResult{Partitions: make([]seekPartition, len(seek.Moves))}
+	out.Repeated, out.Skipped = seek.Distance()
 	if in.To != nil {
 		out.Time = manage.TimeOf(in.To.at(now))
 	}
-	for i, it := range items {
+	for i, it := range seek.Moves {
 		out.Partitions[i] = seekPartition{it.Partition, known(it.Before), it.After}
 	}
-	return out, err
+	return out, nil
 }

@@ -260,6 +260,11 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 		return queue{}, err
 	}
 	if in.Preview {
+		if isComplete(in.Complete, spec.Settings) {
+			if spec, err = manage.CompleteQueue(a.ctx, a.Client, in.Topic, &before.Spec, &spec); err != nil {
+				return queue{}, err
+			}
+		}
 		unchanged := queueOf(in.Topic, &before)
 		for _, text := range manage.PreviewQueueChange(a.ctx, a.Client, in.Topic, &before, &spec) {
 			unchanged.warn(text)

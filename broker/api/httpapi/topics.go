@@ -330,6 +330,7 @@ type cleanedPartition struct {
 	State     string `json:"state" doc:"Of compaction: idle, queued or running."`
 	Start     uint64 `json:"start" doc:"The first offset afterwards; for a trim, in the log or its archive."`
 	Messages  uint64 `json:"messages_removed" doc:"By the trim, including archived messages, or by the compaction that was awaited. A preview has those of the last compaction that ended."`
+	AtMost    bool   `json:"at_most,omitzero" doc:"Of a trim: messages_removed is an upper bound, because the range is archived, or compacted and long."`
 	Bytes     uint64 `json:"bytes_removed"`
 
 	HeldBack string `json:"held_back,omitzero" doc:"What compaction skips, and why."`
@@ -359,6 +360,7 @@ func trimTopic(a admin, in *trimInput) (cleanup, error) {
 		out.failed = len(rpc.FailedItems(items))
 	}
 	for i, it := range items {
+		out.Partitions[i].AtMost = !it.TrimIsExact()
 		if e := reasons[it.Partition]; e != nil {
 			out.Partitions[i].Detail = e.Text()
 		}

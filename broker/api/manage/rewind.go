@@ -10,7 +10,8 @@ import (
 
 // RewindResult is the result or the preview of a rewind.
 type RewindResult struct {
-	Messages   uint64             `json:"messages" doc:"The finished messages from the position on that match the filter. It is an upper bound, because finished steps of flows do not run again, and a very long range is not compared whole."`
+	Messages   uint64             `json:"messages" doc:"At most this many finished messages run again."`
+	Waiting    uint64             `json:"waiting" doc:"The ready and retrying jobs, which start over with all their attempts."`
 	Match      string             `json:"match,omitzero" doc:"The queue's filter."`
 	Running    uint64             `json:"running,omitzero" doc:"The queue's leased jobs. A partition begins its replay when its own have ended."`
 	Time       string             `json:"time,omitzero" doc:"The time that the position was understood as, in UTC. Absent if the position is no time."`
@@ -22,6 +23,7 @@ type RewoundPartition struct {
 	Partition uint32 `json:"partition"`
 	From      uint64 `json:"from" doc:"The first offset of the replay."`
 	Messages  uint64 `json:"messages"`
+	Waiting   uint64 `json:"waiting"`
 	Truncated bool   `json:"truncated,omitzero" doc:"The replay begins at the oldest retained message, and earlier ones were removed."`
 }
 
@@ -35,6 +37,7 @@ func Rewind(ctx context.Context, c *client.Client, r client.Rewind) (result Rewi
 	done, err := c.RewindQueue(ctx, r)
 	for _, p := range done {
 		result.Messages += p.Messages
+		result.Waiting += p.Waiting
 		result.Partitions = append(result.Partitions, RewoundPartition(p))
 	}
 	return result, err

@@ -135,7 +135,7 @@ func (r *Removal) Warnings() (list []string) {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
 	}
 	if r.ExpiredJobs > 0 {
-		list = append(list, fmt.Sprintf("this change expires up to %s of %s", display.Count(r.ExpiredJobs, "unfinished job"), r.topic))
+		list = append(list, fmt.Sprintf("this change expires at most %s of %s", display.Count(r.ExpiredJobs, "unfinished job"), r.topic))
 	}
 	if r.Uncounted > 0 {
 		list = append(list, fmt.Sprintf("this change may remove messages from %s of %s in which they could not be counted",
@@ -144,18 +144,18 @@ func (r *Removal) Warnings() (list []string) {
 	if r.Compacts {
 		text := fmt.Sprintf("after this change, %s keeps only the latest message of each key", r.topic)
 		if r.stored > 0 {
-			text += "; it has up to " + display.Count(r.stored, "message")
+			text += "; it has at most " + display.Count(r.stored, "message")
 		}
 		list = append(list, text)
 	}
 	return list
 }
 
-// amount formats a number of messages with their size, preceded by "up to" if the count is only an upper bound.
+// amount formats a number of messages with their size, preceded by "at most" if the count is only an upper bound.
 func (r *Removal) amount(messages, bytes uint64) string {
 	text := fmt.Sprintf("%s (%s)", display.Count(messages, "message"), display.Size(int64(bytes)))
 	if r.AtMost() {
-		return "up to " + text
+		return "at most " + text
 	}
 	return text
 }

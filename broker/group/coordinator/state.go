@@ -76,7 +76,7 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 	if err != nil {
 		return nil
 	}
-	return &l
+	return new(p.WithoutAborted(l))
 }
 
 // own appends the OWNER record r, which gives the partition to a member or to nobody, and returns its log index. late

@@ -2,6 +2,7 @@ package reading
 
 import (
 	"errors"
+	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -31,13 +32,21 @@ func (s Stretch) last(n, start, end uint64) uint64 {
 // CountMessages returns the number of messages in the partition, without the aborted ones. It reads all of the log in which
 // compaction or a repair has left gaps.
 func (r *Reader) CountMessages() (messages uint64, err error) {
+	messages, _, err = r.CountBetween(r.Log.Start(), r.Log.Visible().Offset, math.MaxInt64)
+	return messages, err
+}
+
+// CountBetween is CountMessages for the offsets [from, to), and reads only about budget bytes. If that is too little,
+// or after an error, the result is an upper bound, and exact is false.
+func (r *Reader) CountBetween(from, to uint64, budget int64) (messages uint64, exact bool, err error) {
 	log, err := r.Log.Ready()
 	if err != nil {
-		return 0, err
+		return to - min(from, to), false, err
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
-	for from, to := r.Log.Start(), r.Log.Visible().Offset; from < to; {
+	exact = true
+	for from < to {
 		aborted := r.Tracker.NextAborted(from)
 		next := min(to, aborted.Base)
 		var found uint64
@@ -46,23 +55,26 @@ func (r *Reader) CountMessages() (messages uint64, err error) {
 			next = aborted.End
 		case from >= log.Gaps(): // every offset from here on has a message
 			found = next - from
+		case budget <= 0:
+			found, exact = next-from, false
 		default:
-			found, next, err = countFrame(frames, from, next)
+			f, readErr := frames.Offset(from)
+			budget -= int64(len(f))
+			found, next, err = countFrame(f, readErr, from, next)
 			if err != nil {
-				return 0, err
+				return messages + to - from, false, err
 			}
 		}
 		messages += found
 		from = next
 	}
-	return messages, nil
+	return messages, exact, nil
 }
 
 // countFrame counts the messages in [from, to) that the frame at the offset from still has, in a part of the log with
 // gaps, and returns the offset at which to continue. Only a frame from which compaction has removed some records needs
-// to be parsed.
-func countFrame(frames *storage.FrameReader, from, to uint64) (messages, next uint64, err error) {
-	f, err := frames.Offset(from)
+// to be parsed. err is the error of reading it.
+func countFrame(f protocol.Frame, err error, from, to uint64) (messages, next uint64, _ error) {
 	if gap, ok := errors.AsType[*storage.GapError](err); ok {
 		return 0, gap.Next, nil
 	}

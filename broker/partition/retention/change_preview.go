@@ -35,11 +35,14 @@ func (r *Service) PreviewChange(changes protocol.TopicSettings) (removal setting
 	removal.ArchiveMessages = excess.ArchiveOffsets
 	removal.ArchiveBytes = uint64(excess.ArchiveBytes)
 	removal.Archives = after.Archive
-	removal.Gaps = log.Gaps() > log.History().Start()
+	archiveHasGaps := log.Gaps() > log.History().Start() || r.tracker.InUse()
+	removal.Gaps = excess.ArchiveOffsets > 0 && archiveHasGaps
 	if excess.Start <= start {
 		return removal, nil
 	}
-	removal.Messages = excess.Start - start
+	messages, exact, _ := r.reader.CountBetween(start, excess.Start, countBudget) // after an error it is an upper bound
+	removal.Messages = messages
+	removal.Gaps = removal.Gaps || !exact
 	removal.Bytes = uint64(excess.Bytes)
 	// No queue holds back what exceeds the size limit.
 	bySize := storage.Excess{}

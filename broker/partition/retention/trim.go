@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/broker/partition/reading"
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -63,9 +64,13 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 
 	var done storage.Trimmed
 	state, _ := log.State() // the steps below report its error
+	var absent uint64
+	var exact bool
 	if mode == Preview {
+		absent, exact = r.countAbsent(offset, countBudget)
 		done, err = r.previewTrim(offset)
 	} else if offset, err = r.sealForTrim(ctx, to, end, offset); err == nil {
+		absent, exact = r.countAbsent(offset, mode.countBudget())
 		done, err = r.trimTo(ctx, offset, mode)
 	}
 	// Its first step gives up the missing segments and trims the archive, unless the log must stay read-only.
@@ -79,8 +84,11 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 
 	start := max(before, done.Start, offset)
 	it = r.host.Cleanup()
-	it.Status, it.Runs = protocol.OK, 0
-	it.Start, it.Records, it.Freed = start, start-before+done.ArchivedOffsets, uint64(done.Bytes)
+	if done.ArchivedOffsets > 0 { // the archive is not read, so all of it is counted in offsets
+		absent, exact = 0, false
+	}
+	it.Status, it.Runs = protocol.OK, uint32(bit.Of[uint8](exact))
+	it.Start, it.Records, it.Freed = start, start-before-absent+done.ArchivedOffsets, uint64(done.Bytes)
 	if done.ArchiveReach > 0 {
 		it.Start = done.Start - done.ArchiveReach
 	}
@@ -88,6 +96,26 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 		it.Bytes -= min(it.Bytes, uint64(done.Bytes-done.ArchivedBytes))
 	}
 	return it, nil
+}
+
+// countBudget is how many bytes of a compacted log are read to count the messages that it would lose. It is no time, so
+// that a preview and its trim stop at the same place.
+const countBudget = 8 << 20
+
+// countBudget is 0 for clients that trim all the time.
+func (m TrimMode) countBudget() int64 {
+	if m == Hide {
+		return 0
+	}
+	return countBudget
+}
+
+// countAbsent counts the retained offsets before end that have no message, because it was aborted or compacted. Unless
+// exact is true, there may be more.
+func (r *Service) countAbsent(end uint64, budget int64) (absent uint64, exact bool) {
+	start := r.partLog.Start()
+	messages, exact, _ := r.reader.CountBetween(start, end, budget) // an unreadable log can still be trimmed
+	return end - min(start, end) - messages, exact
 }
 
 // previewTrim returns what a trim to offset would remove, without changing anything: the whole segments, found by a dry

@@ -11,7 +11,7 @@ var _ = serve(protocol.OpSubscriptionRewind, func(c *call, m *protocol.Subscript
 	countUntil := c.Broker.Runtime().RewindCountDeadline()
 	return c.changeRewind(m.Partition, m.Name, func(p *partition.Core, preview bool) (protocol.CleanupItem, uint64, error) {
 		done, err := p.Rewind(c.ctx, m.Name, m.To, preview, countUntil)
-		return protocol.CleanupItem{Start: done.From, Records: done.Messages}, done.Index, err
+		return protocol.CleanupItem{Start: done.From, Records: done.Messages, Dirty: done.Waiting}, done.Index, err
 	})
 })
 

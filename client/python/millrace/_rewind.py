@@ -22,6 +22,7 @@ class Rewound:
     messages: int
     partitions: list[RewoundPartition]
     time: datetime | None = None  # that the position was understood as, if it is a time
+    waiting: int = 0  # the ready and retrying jobs, which start over with all their attempts
 
 
 @dataclass(frozen=True)
@@ -38,4 +39,4 @@ def decode_rewound(answer: dict[str, Any]) -> Rewound:
         for p in answer["partitions"]
     ]
     time = datetime.fromisoformat(answer["time"]) if "time" in answer else None
-    return Rewound(answer["messages"], partitions, time)
+    return Rewound(answer["messages"], partitions, time, answer.get("waiting", 0))

@@ -2,6 +2,8 @@
 export interface Rewound {
   /** The finished messages from the position on that match the queue's filter. It is an upper bound. */
   messages: number;
+  /** The ready and retrying jobs, which start over with all their attempts. */
+  waiting?: number;
   partitions: RewoundPartition[];
   /** The time that the position was understood as, if it is a time. */
   time?: Date;
@@ -12,6 +14,7 @@ export interface RewoundPartition {
   /** The first offset of the replay. */
   from: number;
   messages: number;
+  waiting?: number;
   /** The replay begins at the oldest retained message, and earlier ones were removed. */
   truncated?: boolean;
 }

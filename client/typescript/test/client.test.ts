@@ -127,7 +127,7 @@ await test('rewindQueue previews and replays', async () => {
   await client.request('POST', '/v1/topics/rewind/queues/q/purge');
   for (const [preview, state] of [[true, 'expired'], [false, 'ready']] as const) {
     const { partitions } = await client.rewindQueue('rewind', 'q', new Date(1000), { preview });
-    assert.deepEqual(partitions, [{ partition: 0, from: 0, messages: 1 }]);
+    assert.deepEqual(partitions, [{ partition: 0, from: 0, messages: 1, waiting: 0 }]);
     assert.equal((await client.status('rewind', 'q', job)).state, state);
   }
   for (const [preview, state] of [[true, 'ready'], [false, 'expired']] as const) {

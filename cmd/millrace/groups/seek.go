@@ -99,7 +99,7 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 	for _, n := range partitions {
 		items = append(items, protocol.OffsetsItem{Partition: n, Position: pos})
 	}
-	moves, err := cl.SeekGroup(ctx, group, topic, items, true)
+	plan, err := manage.PreviewSeek(ctx, cl, group, topic, items)
 	if err != nil {
 		return advise(ctx, c, cl, topic, err)
 	}
@@ -108,16 +108,16 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 		return err
 	}
 	warnOfQueue(ctx, c, cl, topic, group)
-	ok, err := agree.Ask(c, group, preview(&info, topic, moves))
+	ok, err := agree.Ask(c, group, preview(&info, topic, plan))
 	if err != nil {
 		return err
 	}
 	if ok {
-		if moves, err = cl.SeekGroup(ctx, group, topic, items, false); err != nil {
+		if err := plan.Apply(ctx, cl); err != nil {
 			return advise(ctx, c, cl, topic, err)
 		}
 	}
-	if err := moveRows(c, topic, moves); err != nil {
+	if err := moveRows(c, topic, plan.Moves); err != nil {
 		return err
 	}
 	c.Notice("%s", agree.Verb("moved", "would be moved"))
@@ -136,14 +136,16 @@ func warnOfQueue(ctx context.Context, c *cli.Call, cl *client.Client, topic, nam
 
 // preview returns the confirmation prompt of groups seek: a table of the old and new offsets, and a warning if the
 // group has running members.
-func preview(info *protocol.GroupInfo, topic string, moves []protocol.SeekItem) string {
+func preview(info *protocol.GroupInfo, topic string, plan *manage.Seek) string {
 	var w strings.Builder
-	_ = moveRows(&cli.Call{World: cli.World{Stdout: &w}}, topic, moves) // a builder does not fail
+	_ = moveRows(&cli.Call{World: cli.World{Stdout: &w}}, topic, plan.Moves) // a builder does not fail
 	fmt.Fprintf(&w, "This moves group %s", cli.Printable(info.Summary.Name))
 	if n := len(info.Members); n > 0 {
 		fmt.Fprintf(&w, ", which is running with %s: they lose the affected partitions and resume at the new position", cli.Plural(n, "member"))
 	}
-	w.WriteString(".")
+	repeated, skipped := plan.Distance()
+	fmt.Fprintf(&w, ".\nIt will read at most %s again, and skip at most %d.",
+		cli.Plural(int(repeated), "message"), skipped)
 	return w.String()
 }
 

@@ -72,7 +72,7 @@ var Show = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show a group's diagnosis, members, committed offsets and lag",
 	Help: "# Columns\n" +
-		"COMMITTED is the next offset to read, LAG the number of records from there to END, and BEHIND the age of the " +
+		"COMMITTED is the next offset to read, LAG at most how many records follow until END, and BEHIND the age of the " +
 		"record at COMMITTED. Every partition of the group's topics is listed; without a commit, lag counts from the " +
 		"first retained record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is " +
 		"the records committed per second, without those that retention or a trim has removed.\n" +
@@ -144,6 +144,8 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	lag := cli.Plural(int(facts.Lag), "record")
 	if slices.ContainsFunc(facts.Partitions, func(p PartitionFacts) bool { return p.Lag == nil }) {
 		lag = "at least " + lag
+	} else if facts.Lag > 0 {
+		lag = "at most " + lag
 	}
 	return c.Object(explainedFacts{facts, explained}, func(w io.Writer) {
 		fmt.Fprintf(w, "%s   %s   generation %d   %s   lag %s%s\n", cli.Printable(facts.Group), facts.State, facts.Generation, cli.Plural(len(facts.Members), "member"),

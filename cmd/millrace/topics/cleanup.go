@@ -150,28 +150,22 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	if err != nil {
 		return err
 	}
-	var records, bytes uint64
-	// uncounted is the number of partitions that did not answer the dry run.
-	uncounted := 0
-	for _, it := range items {
-		if it.Status != protocol.OK {
-			uncounted++
-		}
-		records += it.Records
-		bytes += it.Freed
-	}
 	archived := ""
 	if reachesArchive(ctx, cl, c.Args[0], items) {
 		archived = ", including archived messages"
 	}
-	ok, err := a.Ask(c, c.Args[0], fmt.Sprintf("This permanently removes %s (%s) of %s%s.", countedRecords(records, uncounted), cli.HumanSize(int64(bytes)), c.Args[0], archived))
+	prompt := fmt.Sprintf("This permanently removes %s of %s%s.", trimmedAmount(items), c.Args[0], archived)
+	if n := len(rpc.FailedItems(items)); n > 0 {
+		prompt += fmt.Sprintf(" It leaves out %s whose preview failed.", cli.Plural(n, "partition"))
+	}
+	ok, err := a.Ask(c, c.Args[0], prompt)
 	if err != nil {
 		return err
 	}
 	// Trim unless this is a dry run, and print a row for each partition.
 	previewed := items
 	if ok {
-		if items, err = cl.TrimTopic(ctx, c.Args[0], partition, to, false); err != nil {
+		if items, err = trimPreviewed(ctx, cl, c.Args[0], partition, to, previewed); err != nil {
 			return err
 		}
 	}
@@ -194,7 +188,9 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	}
 	// Summarize the result, and choose the error.
 	outcomeUnknown := ok && failed > 0 && rpc.FailedItems(items)[0].Status == protocol.UnknownOutcome
-	if removedAny {
+	if slices.ContainsFunc(items, isUpperBound) {
+		c.Notice("at most that many records %s%s", a.Verb("were removed", "would be removed"), archived)
+	} else if removedAny {
 		c.Notice("%s%s", a.Verb("removed", "would be removed"), archived)
 	} else if !outcomeUnknown {
 		nothing := a.Verb("nothing was removed", "nothing would be removed")
@@ -216,6 +212,47 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	}
 	return fmt.Errorf("%s of %s %s: %s", cli.Plural(failed, "partition"), c.Args[0], a.Verb("not trimmed", "would not be trimmed"),
 		reasonsText(manage.FindTrimFailure(ctx, cl, c.Args[0], to, items), failed))
+}
+
+func isUpperBound(it protocol.CleanupItem) bool { return !it.TrimIsExact() }
+
+// trimmedAmount is the sum of a trim's records and bytes in words.
+func trimmedAmount(items []protocol.CleanupItem) string {
+	var records, bytes uint64
+	for _, it := range items {
+		records += it.Records
+		bytes += it.Freed
+	}
+	text := fmt.Sprintf("%s (%s)", cli.Plural(int(records), "record"), cli.HumanSize(int64(bytes)))
+	if slices.ContainsFunc(items, isUpperBound) {
+		return "at most " + text
+	}
+	return text
+}
+
+// trimPreviewed trims the partitions whose preview has succeeded. The others keep the item of their preview.
+func trimPreviewed(ctx context.Context, cl *client.Client, topic string, partition uint32, to protocol.Position,
+	previewed []protocol.CleanupItem) ([]protocol.CleanupItem, error) {
+	if len(rpc.FailedItems(previewed)) == 0 {
+		return cl.TrimTopic(ctx, topic, partition, to, false)
+	}
+	var items []protocol.CleanupItem
+	for _, it := range previewed {
+		if it.Status != protocol.OK {
+			items = append(items, it)
+			continue
+		}
+		done, err := cl.TrimTopic(ctx, topic, it.Partition, to, false)
+		if err != nil {
+			status := protocol.UnknownOutcome
+			if refusal := protocol.AsError(err); refusal != nil {
+				status = refusal.Code
+			}
+			done = []protocol.CleanupItem{{Partition: it.Partition, Status: status}}
+		}
+		items = append(items, done...)
+	}
+	return items, nil
 }
 
 // countUnfreed counts the partitions in which a trim has removed messages, but none of the bytes that its preview had found.

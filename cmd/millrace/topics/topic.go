@@ -417,6 +417,9 @@ func countRemoval(ctx context.Context, cl *client.Client, name string) (removal,
 // countedRecords is a number of records in words, for a count that may lack some partitions.
 func countedRecords(n uint64, uncounted int) string {
 	text := cli.Plural(int(n), "record")
+	if n > 0 { // it counts offsets, also those of aborted and compacted messages
+		text = "at most " + text
+	}
 	if uncounted > 0 {
 		text += " plus an unknown number in " + cli.Plural(uncounted, "partition")
 	}

@@ -24,7 +24,7 @@ const markDots = target => target.replace(/\/\.\.?(?=\/|$)/g, '$&%7F');
 // The URL is relative, so that the console works under a proxy's path prefix.
 export const apiURL = (target, query) => withQuery(`v1${markDots(target)}`, query);
 
-async function request(method, target, { query, body, type = 'application/json', signal } = {}) {
+async function request(method, target, { query, body, type = 'application/json', signal, changes = method !== 'GET' } = {}) {
   // X-Requested-With proves the origin where a proxy removes the port from Host.
   const headers = { 'X-Requested-With': 'millrace-console', ...(body !== undefined && { 'Content-Type': type }) };
   let response, text;
@@ -34,13 +34,13 @@ async function request(method, target, { query, body, type = 'application/json',
   } catch (error) {
     signal?.throwIfAborted();
     dispatchEvent(new CustomEvent('broker-reachable', { detail: false }));
-    throw new Problem({ status: 0, detail: method === 'GET' ? 'The broker does not answer.' : 'The broker did not answer. The change may or may not have been made.' });
+    throw new Problem({ status: 0, detail: !changes ? 'The broker does not answer.' : 'The broker did not answer. The change may or may not have been made.' });
   }
   dispatchEvent(new CustomEvent('broker-reachable', { detail: true }));
   if (response.ok) return { text, headers: response.headers };
   if (response.status === 401 && target !== '/login') dispatchEvent(new Event('login-required'));
   const described = response.headers.get('Content-Type')?.includes('json');
-  const doubt = method !== 'GET' && response.status >= 500 ? '. The change may or may not have been made.' : ''; // a proxy's answer
+  const doubt = changes && response.status >= 500 ? '. The change may or may not have been made.' : ''; // a proxy's answer
   throw new Problem(described ? JSON.parse(text) : { status: response.status, detail: `HTTP status ${response.status}${doubt}` });
 }
 
@@ -48,7 +48,7 @@ const decoded = ({ text }) => (text ? JSON.parse(text) : null);
 
 export const get = (target, query, signal) => request('GET', target, { query, signal }).then(decoded);
 
-export const send = (method, target, body) => request(method, target, { body: body && JSON.stringify(body) }).then(decoded);
+export const send = (method, target, body) => request(method, target, { body: body && JSON.stringify(body), changes: !body?.preview }).then(decoded);
 
 // bound returns a send that affects only what exists now. Call it before reading what the user is asked to confirm.
 export async function bound(operation, topic, name) {

@@ -14,6 +14,9 @@ export function omitted({ unavailable = [] }) {
 // atLeast marks a figure that is incomplete.
 export const atLeast = (incomplete, text) => (incomplete ? `≥\u00a0${text}` : text);
 
+// atMost marks a figure that is an upper bound.
+export const atMost = (bound, text) => (bound ? `at most ${text}` : text);
+
 // orUnknown replaces the text of an empty list whose response leaves out partitions.
 export const orUnknown = ({ unavailable }, none) => (unavailable?.length ? 'The available partitions have none.' : none);
 

@@ -263,11 +263,11 @@ func group(t *testing.T, b *browser, server *broker) {
 	b.click("main button", "Seek")
 	b.enter("to", "end")
 	b.click("dialog button", "Preview")
-	b.see("dialog p", "read 0 messages of orders again, and skip "+strings.Trim(string(lag), `"`)+".")
+	b.see("dialog p", "read 0 messages of orders again, and skip at most "+strings.Trim(string(lag), `"`)+".")
 	b.screenshot("seek")
 	publish(t, server.Client, order(0)) // not in the preview, so not skipped
 	b.click("dialog button", "Seek")
-	b.see(".tiles", "Lag1Lag in time")
+	b.see(".tiles", "Lag, at most1Lag in time")
 }
 
 func markup(t *testing.T, b *browser, server *broker) {

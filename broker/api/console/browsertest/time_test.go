@@ -49,8 +49,8 @@ func TestAShownTimeMeansTheSameInEveryField(t *testing.T) {
 
 		for _, c := range []struct{ page, action, field, preview string }{
 			{"/topics/sales", "Trim", "before", "removes 4 messages"},
-			{"/topics/sales/queues/view", "Rewind", "to", "up to 6 finished messages"},
-			{"/groups/audit", "Seek", "to", "and skip 4."},
+			{"/topics/sales/queues/view", "Rewind", "to", "at most 6 finished messages"},
+			{"/groups/audit", "Seek", "to", "and skip at most 4."},
 		} {
 			b.open(c.page)
 			b.click("main button", c.action)

@@ -20,6 +20,7 @@ export async function moveLetters(view, topic, verb, filter) {
   const target = path`/topics/${topic}/dead-letters/${verb}`;
   const { selected, newest, refused = 0, cancelled = 0, error } = await send('POST', target, { ...filter, preview: true });
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
+  if (refused >= selected) return notify(`No selected dead letter can be redriven: ${error}`, 'bad');
   const result = await ask({
     title: `${confirm} dead letters`, confirm, danger: true,
     body: stack([

@@ -2,9 +2,9 @@
 import { bound, path } from '../api.js';
 import { Chart } from '../chart.js';
 import { ask, badge, button, card, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
-import { compact, count, duration, plural, relative, sum, timeHelp, understoodTime } from '../format.js';
+import { compact, count, duration, plural, relative, timeHelp, understoodTime } from '../format.js';
 import { traceLink } from '../message.js';
-import { atLeast } from '../partial.js';
+import { atLeast, atMost } from '../partial.js';
 import { diagnosisBadge, diagnosisNote } from './diagnosis.js';
 
 const stateBadge = state => badge(state, { stable: 'good', empty: '' }[state] ?? 'warn');
@@ -17,7 +17,7 @@ const lagTime = g => atLeast(g.partitions_unreadable, duration(g.lag_seconds));
 export function groupList(view, filter) {
   const columns = [['Group', g => link(path`/groups/${g.name}`, g.name)], ['State', g => stateBadge(g.state)],
     ['Topics', g => g.topics.map((t, i) => [i > 0 && ', ', link(path`/topics/${t}`, t)]), 'wide'], ['Members', g => count(g.member_count), 'number'],
-    ['Lag', lag, 'number'], ['Lag in time', lagTime, 'number'], ['Diagnosis', g => diagnosisBadge(g.activity)]];
+    ['Lag, at most', lag, 'number'], ['Lag in time', lagTime, 'number'], ['Diagnosis', g => diagnosisBadge(g.activity)]];
   return view.live(5, () => view.get('/groups', { ...filter, activity: true, after: view.query.after, limit: 50 }), list => [
     missing(list, 'Groups or their topics'),
     card(plural(list.groups.length, 'group'), table(columns, list.groups, list.incomplete ? 'No group was found.' : 'There are no consumer groups.'), view.pager(list.next))], { scans: true });
@@ -42,14 +42,11 @@ async function seek(view, name) {
     },
   });
   if (!plan) return;
-  // The lag of a partition without a commit counts from its start.
-  const { partitions } = await view.get(path`/topics/${plan.request.topic}`);
-  const moved = p => p.after - (p.before ?? partitions[p.partition].start);
-  const [again, skipped] = [-1, 1].map(sign => sum(plan.partitions, p => Math.max(0, sign * moved(p))));
+  const { repeated_at_most: again, skipped_at_most: skipped } = plan;
   const done = await ask({
     title: `Seek ${name}`, confirm: 'Seek', danger: true,
     body: [plan.time && note(understoodTime(plan.time)),
-      note(`The group will read ${plural(again, 'message')} of ${plan.request.topic} again, and skip ${count(skipped)}.`, 'warn'),
+      note(`The group will read ${atMost(again > 0, plural(again, 'message'))} of ${plan.request.topic} again, and skip ${atMost(skipped > 0, count(skipped))}.`, 'warn'),
       table([['Partition', p => p.partition], ['Committed', p => count(p.before), 'number'], ['New offset', p => count(p.after), 'number']], plan.partitions)],
     submit: () => plan.sendBound('POST', `${target}/seek`, { ...plan.request, to: undefined, offsets: plan.partitions.map(p => p.after) }),
   });
@@ -70,7 +67,7 @@ function groupDetails(g) {
   const partitions = [['Topic', p => link(path`/topics/${p.topic}`, p.topic)], ['Partition', p => p.partition, 'number'],
     ['Owner', p => [owners.get(p.owner) ?? muted('none'), ' ', p.moving && badge('moving', 'warn')], 'wide'],
     ['Committed', p => (p.committed === undefined ? '–' : link(path`/topics/${p.topic}?partition=${p.partition}&from=${p.committed}`, count(p.committed))), 'number'],
-    ['End', p => (p.lag === undefined ? badge('unavailable', 'bad') : count(p.end)), 'number'], ['Lag', p => count(p.lag), 'number'], ['Lag in time', p => duration(p.lag_seconds), 'number']];
+    ['End', p => (p.lag === undefined ? badge('unavailable', 'bad') : count(p.end)), 'number'], ['Lag, at most', p => count(p.lag), 'number'], ['Lag in time', p => duration(p.lag_seconds), 'number']];
   const members = [['Member', memberName, 'wide'], ['State', m => stateBadge(m.state)], ['Partitions', m => count(m.partitions), 'number'], ['Since', m => relative(m.since), 'number']];
   return [card('Members', table(members, g.members, 'The group has no members.')), card('Partitions', table(partitions, g.partitions))];
 }
@@ -89,7 +86,7 @@ export async function groupPage(view, name) {
     heading(name, [link('/groups', 'Consumer groups')], button('Seek', () => seek(view, name), { denied: lacks('group', 'read') })),
     view.live(2, sample, g => [
       diagnosisNote(g.activity), missing(g, 'Topics'),
-      tiles(['State', g.state], ['Members', count(g.member_count)], ['Lag', lag(g)], ['Lag in time', lagTime(g)]),
+      tiles(['State', g.state], ['Members', count(g.member_count)], [g.partitions_unreadable ? 'Lag' : 'Lag, at most', lag(g)], ['Lag in time', lagTime(g)]),
       failingRecords(g.activity), charts, groupDetails(g)]),
   ];
 }

@@ -3,7 +3,8 @@ import { boundAt, send } from '../api.js';
 import { ask, field, note, notify, table } from '../dom.js';
 import { count, plural, timeHelp, understoodTime } from '../format.js';
 
-const columns = [['Partition', p => p.partition], ['From offset', p => count(p.from), 'number'], ['Messages', p => count(p.messages), 'number']];
+const columns = [['Partition', p => p.partition], ['From offset', p => count(p.from), 'number'],
+  ['Finished, at most', p => count(p.messages), 'number'], ['Waiting', p => count(p.waiting), 'number']];
 
 export async function rewind(view, target) {
   const { name } = await view.get(target);
@@ -21,7 +22,8 @@ export async function rewind(view, target) {
   const result = await ask({
     title: `Rewind ${name}`, confirm: 'Rewind', danger: true,
     body: [plan.time && note(understoodTime(plan.time)),
-      note(`This replays up to ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were cancelled or purged.`, 'warn'),
+      note(`This replays at most ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were cancelled or purged.`, 'warn'),
+      plan.waiting > 0 && note(`It also restarts ${plural(plan.waiting, 'waiting job')} at once, with all attempts.`, 'warn'),
       plan.partitions.some(p => p.truncated) && note('Earlier messages have been removed, and cannot be replayed.', 'warn'),
       plan.running > 0 && note(`The queue has ${plural(plan.running, 'running job')}. A partition starts no other job until its running ones have ended.`),
       table(columns, plan.partitions),
@@ -29,7 +31,8 @@ export async function rewind(view, target) {
     submit: typed => (typed.name === name ? plan.sendBound('POST', `${target}/rewind`, { to }) : Promise.reject(new Error('The name does not match.'))),
   });
   if (!result) return;
-  notify(`Replaying up to ${plural(result.messages, 'message')}.`);
+  const restarted = result.waiting > 0 ? `, and restarting ${plural(result.waiting, 'waiting job')}` : '';
+  notify(`Replaying at most ${plural(result.messages, 'message')}${restarted}.`);
   view.refresh();
 }
 

@@ -2,7 +2,7 @@
 import { bound, path, send } from '../api.js';
 import { ask, badge, button, card, field, h, heading, link, note, notify, table, tabs, tiles } from '../dom.js';
 import { bytes, count, plural, relative, sum, timeHelp, understoodTime } from '../format.js';
-import { atLeast, omitted, outageOf, unreadable } from '../partial.js';
+import { atLeast, atMost, omitted, outageOf, unreadable } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { groupList } from './groups.js';
@@ -50,18 +50,24 @@ async function trimTopic(view, name) {
     },
   });
   if (!plan) return;
-  const summary = ({ partitions }) => `${plural(sum(partitions, p => p.messages_removed), 'message')} (${bytes(sum(partitions, p => p.bytes_removed))})`;
+  const previewed = plan.partitions.filter(p => !p.code);
+  const omissions = plan.partitions.filter(p => p.code).map(p => `Partition ${p.partition} is left out, because its preview failed: ${p.detail ?? p.code}`);
+  if (previewed.length === 0) throw new Error(omissions[0]);
+  const summary = ({ partitions }) =>
+    `${atMost(partitions.some(p => p.at_most), plural(sum(partitions, p => p.messages_removed), 'message'))} (${bytes(sum(partitions, p => p.bytes_removed))})`;
+  // The request names the offset that was shown, because "end" and "-7d" have moved since the preview.
+  const trim = ({ partition, start }) => plan.sendBound('POST', target, { partition, before: start })
+    .then(result => result.partitions[0], error => ({ partition, code: error.message, messages_removed: 0, bytes_removed: 0 }));
   const done = await ask({
     title: `Trim ${name}`, confirm: 'Trim', danger: true,
     body: [plan.time && note(understoodTime(plan.time)),
       note(`This removes ${summary(plan)}, including archived ones and any that queues and groups have not processed.`, 'warn'),
-      ...plan.partitions.filter(p => p.detail).map(p => note(p.detail, 'warn')),
-      table([['Partition', p => p.partition], ['New start', p => p.code ?? count(p.start), 'number'], ['Removed', p => count(p.messages_removed), 'number']], plan.partitions)],
-    submit: async () => { // to the offsets that were shown: "end" and "-7d" have moved since the preview
+      omissions.map(text => note(text, 'warn')),
+      table([['Partition', p => p.partition], ['New start', p => count(p.start), 'number'],
+        ['Removed', p => atMost(p.at_most, count(p.messages_removed)), 'number']], previewed)],
+    submit: async () => {
       const partitions = [];
-      for (const { partition, start } of plan.partitions.filter(p => !p.code && p.bytes_removed > 0)) {
-        partitions.push(...(await plan.sendBound('POST', target, { partition, before: start })).partitions);
-      }
+      for (const partition of previewed) partitions.push(await trim(partition));
       return { partitions };
     },
   });
@@ -75,9 +81,11 @@ async function deleteTopic(view, name) {
   const target = path`/topics/${name}`;
   const sendBound = await bound('deleteTopic', name);
   const topic = await view.get(target);
+  const uncounted = topic.partitions.filter(unreadable).length;
   const done = await ask({
     title: `Delete ${name}`, confirm: 'Delete', danger: true,
-    body: [note(`This deletes ${atLeast(outageOf(topic).unavailable, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length, 'partition')}, with the topic's queues and group offsets.`, 'warn'),
+    body: [note(`This deletes ${atMost(topic.messages > 0, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length - uncounted, 'partition')}, with the topic's archive, delayed messages, queues and group offsets.`, 'warn'),
+      uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn'),
       field("Type the topic's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? sendBound('DELETE', target) : Promise.reject(new Error('The name does not match.'))),
   });
