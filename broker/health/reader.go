@@ -78,3 +78,13 @@ func (r Reader) Failing(groups []FailingGroup) []string {
 	}
 	return notices(r, groups, visible, describe, "failing records hold up groups that are not shown")
 }
+
+// BlockedSchedule says that a recurring schedule of a topic cannot publish.
+func BlockedSchedule(topic string) string {
+	return fmt.Sprintf("a schedule of topic %s is blocked and does not publish; see millrace cron ls %[1]s", topic)
+}
+
+// Schedules words the notices that topics have blocked schedules.
+func (r Reader) Schedules(topics []string) []string {
+	return notices(r, topics, r.Topic, BlockedSchedule, "schedules of topics that are not shown are blocked")
+}

@@ -29,6 +29,7 @@ type holdReport struct {
 	Transactions []activity.OpenTransaction `json:",omitempty"`
 	Doubts       []activity.Doubt           `json:",omitempty"`
 	Failing      []health.FailingGroup      `json:",omitempty"` // from the coordinator of the groups
+	Schedules    []string                   `json:",omitempty"` // the topics that have blocked ones
 }
 
 type receivedHolds struct {
@@ -37,15 +38,18 @@ type receivedHolds struct {
 }
 
 // Notices words what is in the way in the whole cluster: the queues that refusals have stalled, what has long held back
-// retention or compaction, the open transactions that delay readers, and the records that hold up groups. It waits
-// for no disk and no other node.
+// retention or compaction, the open transactions that delay readers, the records that hold up groups, and blocked
+// schedules. It waits for no disk and no other node.
 func (m *Monitor) Notices(to health.Reader) []string {
 	remote := m.remoteHolds()
 	holds := distinctHolds(append(m.localHolds(), remote.Holds...))
 	open := distinctTransactions(append(m.localTransactions(), remote.Transactions...))
 	slices.SortFunc(open, oldestFirst)
 	failing := distinctFailing(append(m.localFailing(), remote.Failing...))
-	return slices.Concat(to.Stalls(m.Stalls()), to.Holds(holds), to.Transactions(open), to.Failing(failing))
+	blocked := append(m.localBlockedSchedules(), remote.Schedules...)
+	slices.Sort(blocked)
+	return slices.Concat(to.Stalls(m.Stalls()), to.Holds(holds), to.Transactions(open), to.Failing(failing),
+		to.Schedules(slices.Compact(blocked)))
 }
 
 // localHolds lists the queues, flows and transactions that have long been blocking retention or compaction in this
@@ -105,6 +109,7 @@ func (m *Monitor) remoteHolds() (all holdReport) {
 			all.Transactions = append(all.Transactions, received.Transactions...)
 			all.Doubts = append(all.Doubts, received.Doubts...)
 			all.Failing = append(all.Failing, received.Failing...)
+			all.Schedules = append(all.Schedules, received.Schedules...)
 		} else {
 			delete(m.holds, node)
 		}
@@ -134,8 +139,8 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 		return
 	}
 	holds, open, doubts := m.localHolds(), m.localTransactions(), m.localDoubts()
-	failing := m.localFailing()
-	held := len(holds)+len(open)+len(doubts)+len(failing) > 0
+	failing, blocked := m.localFailing(), m.localBlockedSchedules()
+	held := len(holds)+len(open)+len(doubts)+len(failing)+len(blocked) > 0
 	if !held && !m.sentHolds {
 		return
 	}
@@ -145,6 +150,7 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 	report := holdReport{Node: m.self(), Holds: holds[:min(len(holds), maxReportedHolds)], Transactions: open[:min(len(open), maxReportedHolds)]}
 	report.Doubts = doubts[:min(len(doubts), maxReportedHolds)]
 	report.Failing = failing[:min(len(failing), maxReportedHolds)]
+	report.Schedules = blocked[:min(len(blocked), maxReportedHolds)]
 	m.askAll(ctx, &query{Holds: &report}) // a node that misses it keeps the last report until that expires
 }
 

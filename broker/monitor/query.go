@@ -142,6 +142,11 @@ func (s *sample) summary(visible Visible) *summary {
 	if visible(access.ResourceCluster, "") {
 		sum.Problems = append(sum.Problems, s.certificates...)
 	}
+	blocked := slices.DeleteFunc(slices.Clone(s.schedules), func(topic string) bool { return !named(topic) })
+	for _, topic := range blocked[:min(len(blocked), listed)] {
+		problem := adminwire.HealthProblem{Check: checkSchedule, Topic: topic, Text: health.BlockedSchedule(topic)}
+		sum.Problems = append(sum.Problems, problem)
+	}
 	for _, m := range s.misspellings {
 		if named(m.topic) && named(m.meant) && len(sum.Problems) < listed {
 			sum.Problems = append(sum.Problems, m.problem())

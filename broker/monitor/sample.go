@@ -24,6 +24,7 @@ type sample struct {
 
 	misspellings []misspelling
 	certificates []adminwire.HealthProblem // that expire soon
+	schedules    []string                  // the topics that have blocked ones
 
 	at     int64               // by Broker.Steady
 	uses   map[uint64]topicUse // by ID, of the topics without a queue
@@ -62,6 +63,7 @@ func (m *Monitor) sample(scheduled bool) {
 	at := now.Round(activity.Interval)
 	recorded := scheduled && at.Equal(at.Truncate(activity.Step))
 	s, counters := &sample{health: m.options.Health(), certificates: m.expiringCertificates()}, m.readNode()
+	s.schedules = m.localBlockedSchedules()
 	s.node, s.at, s.uses = counters.facts(&m.counters, now), counters.at, map[uint64]topicUse{}
 
 	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}, now: counters.at,

@@ -46,6 +46,15 @@ func TestAScheduleIsOwnedByItsCaller(t *testing.T) {
 		require.NoError(t, s.admin.DeleteUser(t.Context(), "app"))
 		testenv.Sleep(2 * time.Second)
 		root.ok("GET /v1/topics/jobs/cron").has("schedules.0.owner", "app").has("schedules.0.fired", "0")
+
+		const blocked = "a schedule of topic jobs is blocked"
+		testenv.Sleep(15 * time.Second)
+		require.Contains(t, root.ok("GET /v1/health").get("notices"), blocked)
+		overview := root.ok("GET /v1/overview").has("problems.*.check", "schedule")
+		require.Contains(t, overview.get("problems.0.text"), blocked)
+		root.ok("DELETE /v1/topics/jobs/cron/tick")
+		testenv.Sleep(15 * time.Second)
+		root.ok("GET /v1/overview").has("problems", "[]")
 	})
 }
 
