@@ -24,6 +24,7 @@ var Top = cli.Command{
 	Help: "# The screen\n" +
 		"On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it " +
 		"prints one sample after another, up to -n.\n" +
+		"In a cluster, the first three lines describe only the node that the first line names. " +
 		"Groups are sorted by lag and queues by backlog. The first problems that health lists are shown at the top. +? " +
 		"marks a lag or count that leaves out partitions which cannot be read.\n" +
 		"# Limits\n" +
@@ -164,13 +165,19 @@ func tryFrame(ctx context.Context, c *cli.Call, cl *client.Client, before sample
 // The tables share the remaining lines equally, and one takes over what the other does not need. Both are sorted by
 // backlog, so the least important rows are cut.
 func (f *TopFrame) lines(addr string, most int) []string {
-	r := &f.Rates
+	r, source := &f.Rates, "millrace at "+addr
+	if r.Node != "" {
+		source = "millrace, " + r.scope()
+	}
 	list := []string{
-		fmt.Sprintf("millrace at %s  %s  cpu %.0f%%  rss %s  connections %d  topics %d  disk free %s", addr, r.Time, r.CPU,
+		fmt.Sprintf("%s  %s  cpu %.0f%%  rss %s  connections %d  topics %d  disk free %s", source, r.Time, r.CPU,
 			cli.HumanSize(int64(r.RSS)), r.Connections, r.Topics, cli.HumanSize(int64(r.DiskFree))),
 		fmt.Sprintf("in %s/s %s   out %s/s %s   requests %s/s   acks %s/s", cli.HumanCount(r.MessagesIn), perSecond(r.BytesIn),
 			cli.HumanCount(r.MessagesOut), perSecond(r.BytesOut), cli.HumanCount(r.Requests), cli.HumanCount(r.Acks)),
 		fmt.Sprintf("fsync %s/s, mean %.2f ms, running %.1f ms   not yet synced %s", cli.HumanCount(r.Syncs), r.SyncMillis, r.SyncRunning, cli.HumanSize(int64(r.Unsynced))),
+	}
+	if r.Node != "" {
+		list = append(list, "the figures above are of that node; the groups and queues below are of the whole cluster")
 	}
 	for i, p := range f.Problems {
 		if i == shownProblems {

@@ -84,3 +84,13 @@ func TestTopShowsProblemsWithoutAQuorum(t *testing.T) {
 		})
 	}
 }
+
+func TestTopNamesTheNodeOfItsRates(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		c.Settle()
+		_, f, err := frame(t.Context(), &cli.Call{World: cli.World{Now: time.Now}}, c.Client(), sample{})
+		require.NoError(t, err)
+		require.Regexp(t, `^millrace, node [0-9a-f]{16} only \(1 of 3\)`, f.lines("a,b,c", batchLines)[0])
+	})
+}

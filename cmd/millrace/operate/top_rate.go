@@ -2,6 +2,7 @@ package operate
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -11,6 +12,7 @@ import (
 type sample struct {
 	at    time.Time
 	stats map[string]uint64
+	node  string // the ID of the member that was asked; empty = the broker is in no cluster
 }
 
 func takeSample(ctx context.Context, cl *client.Client, now func() time.Time) (sample, error) {
@@ -19,6 +21,11 @@ func takeSample(ctx context.Context, cl *client.Client, now func() time.Time) (s
 	for _, item := range s.Items {
 		l.stats[item.Name] = item.Value
 	}
+	if err != nil || l.stats["cluster_nodes"] == 0 {
+		return l, err
+	}
+	hello, err := cl.Broker(ctx)
+	l.node = fmt.Sprintf("%016x", hello.NodeID)
 	return l, err
 }
 
@@ -43,6 +50,14 @@ type Rates struct {
 	DiskFree    uint64  `json:"disk_free_bytes"`
 	Restarted   bool    `json:"restarted"` // the process restarted since the previous sample, so counts are from its start
 	Problems    uint64  `json:"problems"`  // how many things are wrong; health lists them
+
+	Node  string `json:"node,omitzero"`  // in a cluster, the ID of the one member that the rates describe
+	Nodes uint64 `json:"nodes,omitzero"` // the number of members
+}
+
+// scope says which part of a cluster the rates describe.
+func (r *Rates) scope() string {
+	return fmt.Sprintf("node %s only (1 of %d)", r.Node, r.Nodes)
 }
 
 // between computes the rates between two samples. The counters of a restarted process start at 0.
@@ -52,7 +67,8 @@ func between(before, now sample) Rates {
 		Topics: now.stats["topics"], Unsynced: now.stats["unsynced_bytes"], DiskFree: now.stats["disk_free_bytes"],
 		SyncRunning: float64(now.stats["sync_running_nanos"]) / 1e6,
 		Problems:    now.stats["problems"],
-		Restarted:   now.stats["pid"] != before.stats["pid"]}
+		Node:        now.node, Nodes: now.stats["cluster_nodes"],
+		Restarted: now.stats["pid"] != before.stats["pid"] || now.node != before.node}
 	grown := func(name string) float64 {
 		was := before.stats[name]
 		if r.Restarted || was > now.stats[name] {

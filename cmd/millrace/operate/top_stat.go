@@ -27,7 +27,7 @@ var Stat = cli.Command{
 		"# JSON output\n" +
 		"With -o json: " +
 		`{"time","seconds","messages_in","bytes_in","messages_out","bytes_out","requests","acks","syncs","sync_ms","sync_running_ms","cpu_percent","rss_bytes","connections","topics","unsynced_bytes","disk_free_bytes","restarted","problems"} ` +
-		"a line.",
+		`a line. In a cluster, the figures are of one node: "node" is its ID, and "nodes" the number of members.`,
 	Examples: `millrace stat -i 200ms -n 3 # three lines
 millrace stat -i 100ms -n 2 -o csv > rates.csv # for a plot`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -65,7 +65,11 @@ func statLines(ctx context.Context, c *cli.Call, cl *client.Client, every time.D
 		if err != nil {
 			return err
 		}
-		if err := out(n, between(before, now)); err != nil {
+		rates := between(before, now)
+		if isNewNode := n == 0 || now.node != before.node; isNewNode && rates.Node != "" {
+			c.Notice("these figures are of %s", rates.scope())
+		}
+		if err := out(n, rates); err != nil {
 			return err
 		}
 		if n == 0 || now.stats["problems"] != before.stats["problems"] {
