@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -22,7 +23,7 @@ func anyhow() bool { return true }
 func queueOf(t testing.TB, p *Partition, name string) (counts protocol.QueueCounts, oldest int64, delayed int) {
 	t.Helper()
 	found := false
-	delayed, _ = p.EachQueue(anyhow, func(n string, c protocol.QueueCounts, at int64) {
+	delayed, _ = p.EachQueue(anyhow, func(n string, c protocol.QueueCounts, _ queue.Withdrawals, at int64) {
 		if n == name {
 			counts, oldest, found = c, at, true
 		}
@@ -50,7 +51,7 @@ func TestLatenessIsThatOfFiringAndOfTheFirstSend(t *testing.T) {
 			_, _, err := p.Schedule(delayed(t, now+second+i, "v"), true)
 			require.NoError(t, err)
 		}
-		waiting, _ := p.EachQueue(anyhow, func(string, protocol.QueueCounts, int64) {})
+		waiting, _ := p.EachQueue(anyhow, func(string, protocol.QueueCounts, queue.Withdrawals, int64) {})
 		require.Equal(t, 3, waiting)
 		c.ns.Store(now + 3*second)
 		until(t, "fired and noted, in either order", func() bool { return len(contents(t, p)) == 3 && p.internals().UnsentFired == 3 })

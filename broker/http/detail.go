@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -86,6 +87,7 @@ type queueRow struct {
 	oldest int64 // when its oldest ready message was appended, ns since 1970; 0 = there is none
 	used   retention.Used
 
+	withdrawn     queue.Withdrawals
 	retainedBytes uint64 // that retention or compaction would free without it
 }
 
@@ -237,9 +239,10 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 		t.sentRecords += f.SentRecords.Load()
 		t.sentBytes += f.SentBytes.Load()
 		held := p.Tracker().Held()
-		delayed, ok := p.EachQueue(d.wait, func(subscription string, c protocol.QueueCounts, oldest int64) {
-			q := t.queue(name(subscription))
+		delayed, ok := p.EachQueue(d.wait, func(of string, c protocol.QueueCounts, w queue.Withdrawals, oldest int64) {
+			q := t.queue(name(of))
 			q.counts.Add(c)
+			q.withdrawn.Add(w)
 			q.held.Add(held)
 			q.oldest = earliest(q.oldest, oldest)
 		})

@@ -143,13 +143,22 @@ var sources = map[*metrics.Family]source{
 
 	metrics.QueueProcessing: histogram(func(m *metrics.Meters) *metrics.Histogram { return m.QueueProcessing }),
 	metrics.QueueRecords: perQueue(func(sc *scrape, t *topicRow, q *queueRow) {
-		c := &q.counts
+		c, w := &q.counts, &q.withdrawn
 		sc.w.Uint(c.Ready, t.name, q.name, "ready")
 		sc.w.Uint(c.Leased, t.name, q.name, "leased")
 		sc.w.Uint(c.Retrying, t.name, q.name, "retrying")
 		sc.w.Uint(c.Acked, t.name, q.name, "acked")
 		sc.w.Uint(c.Dead, t.name, q.name, "dead")
-		sc.w.Uint(c.Expired, t.name, q.name, "expired")
+		sc.w.Uint(c.Expired-w.Cancelled-w.Purged-w.Superseded, t.name, q.name, "expired")
+		if w.Cancelled > 0 {
+			sc.w.Uint(w.Cancelled, t.name, q.name, "cancelled")
+		}
+		if w.Purged > 0 {
+			sc.w.Uint(w.Purged, t.name, q.name, "purged")
+		}
+		if w.Superseded > 0 {
+			sc.w.Uint(w.Superseded, t.name, q.name, "replaced")
+		}
 	}),
 	metrics.QueueAccepted: perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.counts.Accepted, t.name, q.name) }),
 	metrics.QueuePaused:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.paused, t.name, q.name) }),

@@ -27,7 +27,7 @@ func TestRedrivenStepsAreHiddenFromALaterQueue(t *testing.T) {
 		interrupt()
 		audit, err := s.cl.DescribeSubscription(s.Context(), "t", "audit")
 		require.NoError(s, err)
-		require.EqualValues(s, 7, audit.Counts.Acked, "two steps, four copies, and the callback that was stored again")
+		require.Equal(s, protocol.QueueCounts{Accepted: 3, Ready: 3}, audit.Counts, "steps and copies are in no count")
 	})
 }
 

@@ -64,6 +64,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 32: the jobs that a narrowed filter has yet to examine
 		{Tag: 32, Save: st.saveBacklogs, Restore: st.restoreBacklogs},
+
+		// 35: how many messages the queues have purged and skipped
+		{Tag: 35, Save: st.saveWithdrawals, Restore: st.restoreWithdrawals},
 	}
 }
 

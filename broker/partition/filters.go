@@ -194,14 +194,6 @@ func (q *queueState) unexamined() uint64 {
 	return stable - min(stable, q.machine.End())
 }
 
-// reportedCounts returns the queue's counts for users. The state machine settles a filtered message as if it were acked,
-// but no worker has handled it.
-func (q *queueState) reportedCounts() protocol.QueueCounts {
-	c := q.counts()
-	c.Acked -= min(c.Acked, q.filter.Filtered())
-	return c
-}
-
 // readFilter describes the queue's filter for its diagnosis.
 func (q *queueState) readFilter() activity.FilterReading {
 	r := activity.FilterReading{Filtered: q.filter.Filtered(), Behind: q.filter.Behind()}

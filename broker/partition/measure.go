@@ -3,6 +3,7 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -34,7 +35,9 @@ func (q *queueState) oldestReady() int64 {
 // EachQueue gives metrics the counts of each queue and the append time of its oldest ready job, and returns the number
 // of delayed batches. It calls wait instead of blocking on the state's lock, and ok is false only if wait gave up. A
 // partition that is unavailable or broken has nothing to report, which is not a failure.
-func (p *Core) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
+func (p *Core) EachQueue(
+	wait func() bool, f func(subscription string, c protocol.QueueCounts, w queue.Withdrawals, oldest int64),
+) (delayed int, ok bool) {
 	log, err := p.partLog.Ready()
 	if err != nil {
 		return 0, true
@@ -50,7 +53,7 @@ func (p *Core) EachQueue(wait func() bool, f func(subscription string, c protoco
 	end := log.Visible().Offset
 	for _, q := range st.queues {
 		q.extend(end)
-		f(q.spec.Name, q.reportedCounts(), q.oldestReady())
+		f(q.spec.Name, q.reportedCounts(), q.machine.Withdrawals(), q.oldestReady())
 	}
 	return st.delays.Len(), true
 }

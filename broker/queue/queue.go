@@ -72,7 +72,7 @@ type rare struct {
 	firstDying, lastDying *dyingEntry // list of dying ranges, oldest first
 	dying                 uint64      // messages in that list
 
-	withdrawn withdrawals
+	withdrawn Withdrawals
 	rewound   rewindState
 	claims    map[uint64]lostBy // by offset: who may Reclaim a message whose lease expired; not in snapshots
 	search    *preferredSearch  // may be nil
@@ -217,9 +217,9 @@ func (q *Queue) Shrink() {
 		// After a rewind, later messages may still be marked as repeats or as owed a dead letter.
 		inherits := len(q.repeatsFrom(q.floor)) > 0 || len(q.owedFrom(q.floor)) > 0
 		// Of the rare state, only the counters must survive.
-		if withdrawn, rewound := q.withdrawn(), q.rewound(); !q.hasSkips() && !inherits {
+		if withdrawn, rewound := q.Withdrawals(), q.rewound(); !q.hasSkips() && !inherits {
 			q.rare = nil
-			if withdrawn != (withdrawals{}) || rewound != (rewindState{}) {
+			if withdrawn != (Withdrawals{}) || rewound != (rewindState{}) {
 				q.rare = &rare{withdrawn: withdrawn, rewound: rewound}
 			}
 		}

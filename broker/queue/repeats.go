@@ -90,6 +90,7 @@ func (q *Queue) SkipRepeats(base, end uint64) {
 	q.eachWaitingRepeat(base, end, func(p *piece) {
 		q.detach(p)
 		q.transition(&protocol.Settled{Verb: protocol.SettledAcked}, p)
+		q.needRare().withdrawn.Skipped += p.end - p.base
 	})
 }
 

@@ -570,8 +570,8 @@ func (r *restorer) history() {
 // by newer ones. Both are parts of the expired count, so a snapshot in which they add up to more is invalid.
 func (r *restorer) withdrawals() {
 	w := &r.q.needRare().withdrawn
-	w.cancelled = r.number(r.q.expired)
-	w.superseded = r.number(r.q.expired - w.cancelled)
+	w.Cancelled = r.number(r.q.expired)
+	w.Superseded = r.number(r.q.expired - w.Cancelled)
 }
 
 // checkCounts is the last check of a snapshot. It computes the number of ready messages, and verifies that the stored

@@ -36,7 +36,7 @@ func (p *Priorities) Rewind(old *Queue, from, end uint64, c Config) *Queue {
 	q.sequence = old.sequence
 	q.setRates(old.rates())
 	q.acked, q.dead, q.expired = old.acked, old.dead, old.expired
-	q.needRare().withdrawn = old.withdrawn()
+	q.needRare().withdrawn = old.Withdrawals()
 	q.rare.rewound.repeated = q.acked + q.dead + q.expired - (floor - q.start)
 
 	q.skipSettled(old, floor, from)

@@ -35,7 +35,7 @@ func (q *Queue) hasSkips() bool { return q.rare != nil && len(q.rare.skips) > 0 
 // consumer gets them. A skipped range, or the part of one, that lies beyond the queue's end stays listed for a later
 // Extend.
 func (q *Queue) settleSkips() {
-	list := q.rare.skips
+	list, ackedBefore := q.rare.skips, q.acked
 	for len(list) > 0 && list[0].base < q.end {
 		s := &list[0]
 		n := min(s.end-s.base, q.end-s.base, math.MaxUint32)
@@ -44,6 +44,7 @@ func (q *Queue) settleSkips() {
 			list = list[1:]
 		}
 	}
+	q.rare.withdrawn.Skipped += q.acked - ackedBefore
 	q.rare.skips = list
 	if len(list) == 0 {
 		q.rare.skips = nil

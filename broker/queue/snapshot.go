@@ -24,7 +24,7 @@ const (
 )
 
 // AppendSharedSnapshot is appendSnapshot without the lanes that the queue's Priorities have, which the owner stores
-// once, and with the Withdrawals. In place of the spans, it has:
+// once, and with two Withdrawals. In place of the spans, it has:
 //
 //	sharedFrom | the queue's own lanes, as laneMap.append writes them
 func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
@@ -78,8 +78,8 @@ func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	dst = q.appendHistory(dst)
 	dst = q.appendSkips(dst)
 	if version >= snapshotCounts {
-		dst = binary.AppendUvarint(dst, q.withdrawn().cancelled)
-		dst = binary.AppendUvarint(dst, q.withdrawn().superseded)
+		dst = binary.AppendUvarint(dst, q.Withdrawals().Cancelled)
+		dst = binary.AppendUvarint(dst, q.Withdrawals().Superseded)
 	}
 	return dst
 }

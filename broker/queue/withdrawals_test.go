@@ -13,7 +13,7 @@ import (
 func requireWithdrawals(t *testing.T, q *Queue) {
 	t.Helper()
 	require.Equal(t, protocol.QueueCounts{Accepted: 4, Expired: 4}, q.Counts())
-	require.Equal(t, withdrawals{cancelled: 1, superseded: 2}, q.withdrawn())
+	require.Equal(t, Withdrawals{Cancelled: 1, Superseded: 2, Purged: 1}, q.Withdrawals())
 }
 
 func TestCancelledAndReplacedMessagesAreCountedOnTheirOwn(t *testing.T) {
@@ -37,6 +37,8 @@ func TestCancelledAndReplacedMessagesAreCountedOnTheirOwn(t *testing.T) {
 	require.Equal(t, fixture, q.AppendSharedSnapshot(nil))
 	restored, err := new(Priorities).Restore(fixture, wide())
 	require.NoError(t, err)
+	require.False(t, restored.RestoreWithdrawals(2, 0), "more were withdrawn than expired")
+	require.True(t, restored.RestoreWithdrawals(1, 0))
 	requireWithdrawals(t, restored)
 
 	fixture[len(fixture)-1] = 4

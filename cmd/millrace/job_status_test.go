@@ -175,7 +175,7 @@ func TestShowCountsCancelledAndReplacedJobs(t *testing.T) {
 		must(t, b, "", "produce", "t", "--key", "k", "v1", "v2", "v3")
 		must(t, b, "", "queues", "create", "t", "q", "latest=yes")
 		must(t, b, "", "jobs", "cancel", "q", "t/0@2")
-		require.Contains(t, must(t, b, "", "queues", "show", "t", "q"), "3 expired (of which 1 cancelled, 2 replaced)")
+		require.Contains(t, must(t, b, "", "queues", "show", "t", "q"), "0 expired + 1 cancelled + 2 replaced")
 		require.Contains(t, must(t, b, "", "queues", "show", "t", "q", "-o", "json"), `"cancelled":1,"superseded":2`)
 	})
 }

@@ -13,10 +13,8 @@ import (
 type Queue struct {
 	Time time.Time `json:"time" doc:"By the broker's clock."`
 	Figures
-	Cancelled  uint64   `json:"cancelled" doc:"Of the jobs that the queue counts as expired, those that were cancelled."`
-	Superseded uint64   `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
-	Filtered   uint64   `json:"filtered,omitzero" doc:"Messages that the queue's filter kept out."`
-	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
+	Filtered uint64   `json:"filtered,omitzero" doc:"Messages that the queue's filter kept out."`
+	Workers  []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
 
 	UnmatchedValues []string `json:"unmatched_values,omitempty" doc:"The values of the filter that no message has matched since the filter was set, or since the partitions got their leaders. At most 4,096 bytes."`
 
@@ -38,6 +36,10 @@ type Figures struct {
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
+
+	Cancelled  uint64 `json:"cancelled" doc:"Of the jobs in the queue's count expired, those that were cancelled."`
+	Superseded uint64 `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
+	Purged     uint64 `json:"purged,omitzero" doc:"Of the same jobs, those that were purged."`
 
 	Demand *uint64 `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Absent unless all partitions were measured."`
 
@@ -63,6 +65,9 @@ type Figures struct {
 	Partitions int `json:"partitions"`
 	Measured   int `json:"partitions_measured" doc:"Those that the figures cover. The diagnosis says why others are missing."`
 }
+
+// Withdrawn returns how many jobs in the queue's count expired were really cancelled, replaced or purged.
+func (f *Figures) Withdrawn() uint64 { return f.Cancelled + f.Superseded + f.Purged }
 
 // Worker is the consumers of a queue that share a name.
 type Worker struct {
@@ -119,7 +124,7 @@ func (w *WorkerReading) state() WorkerState {
 func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
-	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
+	q.Cancelled, q.Superseded, q.Purged = r.Cancelled, r.Superseded, r.Purged
 	q.Filtered, q.Unexamined = r.Filter.Filtered, r.Account.Counts[Unexamined]
 	q.KeptOut = q.Filtered
 	q.Demand = r.demand(c)

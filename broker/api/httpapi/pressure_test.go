@@ -48,7 +48,7 @@ func TestARedriveNeedsNoRightToAlter(t *testing.T) {
 		viewer.do(redrive, `{"all":true,"only_failed":true,"into":"u"}`).problem(400, "BAD_REQUEST", "into")
 		viewer.ok(redrive, `{"all":true}`).has("moved", "1")
 		root.ok("GET"+q).has("counts.ready", "1")
-		root.ok("GET"+other).has("counts.ready", "0").has("counts.acked", "2")
+		root.ok("GET"+other).has("counts.ready", "0").has("counts.acked", "1")
 
 		const copied = "GET /v1/topics/t/messages?partition=0&from=1"
 		skipped := root.ok(copied)

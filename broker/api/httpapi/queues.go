@@ -19,9 +19,9 @@ type queueCounts struct {
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
-	Acked    uint64 `json:"acked"`
+	Acked    uint64 `json:"acked" doc:"Jobs that a worker has finished."`
 	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
-	Expired  uint64 `json:"expired"`
+	Expired  uint64 `json:"expired" doc:"Including cancelled, replaced and purged jobs, which the queue's activity counts separately."`
 	Filtered uint64 `json:"filtered" doc:"Messages that the queue's filter kept out."`
 }
 

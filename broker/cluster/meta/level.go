@@ -15,6 +15,10 @@ type Level = releases.Level
 // refuses that section.
 const LevelSavedBacklogs Level = 9
 
+// LevelSavedWithdrawals allows the checkpoint section that counts purged and skipped messages. Release 0.9.0 refuses
+// that section.
+const LevelSavedWithdrawals Level = 9
+
 // LevelStreamSlices lets a node forward protocol.SubscribeSlices. Release 0.9.0 refuses that flag.
 const LevelStreamSlices Level = 9
 

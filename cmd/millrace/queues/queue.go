@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
@@ -65,6 +66,9 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 	out := c.Rows(withoutKindInText(c, columns)...)
 	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
 		n := s.Counts
+		if isText(c) { // a note has the others
+			n.Expired = onlyExpired(n.Expired, f)
+		}
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
 			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, n.Filtered()}
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
@@ -200,7 +204,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 	facts := subscriptionFactsOf(topic, info)
 	facts.Activity, facts.Unavailable = explained, unavailable
 	if c.Output == cli.OutputCSV {
-		return placeRows(c, facts.Partitions)
+		return placeRows(c, facts.Partitions, "expired")
 	}
 	return c.Object(facts, func(w io.Writer) {
 		n := facts.queueFacts
@@ -211,8 +215,8 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))
 		}
-		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %d expired%s\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n), n.Dead, n.Expired, withdrawnText(explained))
+		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %s\n\n",
+			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n), n.Dead, expiredText(n.Expired, explained))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -233,7 +237,11 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		fmt.Fprintf(w, "%s\n", settings)
 		// Print the partitions through a call that writes to w.
 		inner := &cli.Call{World: cli.World{Stdout: w}}
-		_ = placeRows(inner, facts.Partitions) // w keeps its error
+		lastColumn := "expired"
+		if explained != nil && explained.Withdrawn() > 0 { // they are not known by partition
+			lastColumn = "expired_or_removed"
+		}
+		_ = placeRows(inner, facts.Partitions, lastColumn) // w keeps its error
 	})
 }
 
@@ -245,17 +253,37 @@ func ackedText(n *queueFacts) string {
 	return fmt.Sprintf("%d acked + %d filtered", n.Acked, n.Filtered)
 }
 
-// withdrawnText returns what follows the number of expired jobs in queues show, since cancelled and replaced jobs count
-// as expired. It gives their numbers from the queue's activity q, and is empty if there are none or q is nil.
-func withdrawnText(q *activity.Queue) string {
-	if q == nil || q.Cancelled+q.Superseded == 0 {
-		return ""
+// expiredText returns the last terms of the sum in queues show. The count expired includes cancelled, purged and
+// replaced jobs, which only the queue's activity q tells apart. q may be nil.
+func expiredText(expired uint64, q *activity.Queue) string {
+	if q == nil {
+		return fmt.Sprintf("%d expired", expired)
 	}
-	return fmt.Sprintf(" (of which %d cancelled, %d replaced)", q.Cancelled, q.Superseded)
+	terms := []string{fmt.Sprintf("%d expired", onlyExpired(expired, &q.Figures))}
+	return strings.Join(append(terms, withdrawnTerms(&q.Figures)...), " + ")
 }
 
-func placeRows(c *cli.Call, list []subscriptionPlace) error {
-	out := c.Rows("partition", "consumers", "start", "floor", "end", "accepted", "ready", "leased", "retrying", "acked", "dead", "expired")
+// onlyExpired removes the withdrawn jobs from the count expired, which was read a moment before f.
+func onlyExpired(expired uint64, f *activity.Figures) uint64 {
+	return expired - min(expired, f.Withdrawn())
+}
+
+// withdrawnTerms words the numbers of cancelled, purged and replaced jobs that are not zero.
+func withdrawnTerms(f *activity.Figures) (terms []string) {
+	add := func(n uint64, outcome string) {
+		if n > 0 {
+			terms = append(terms, fmt.Sprintf("%d %s", n, outcome))
+		}
+	}
+	add(f.Cancelled, "cancelled")
+	add(f.Purged, "purged")
+	add(f.Superseded, "replaced")
+	return terms
+}
+
+func placeRows(c *cli.Call, list []subscriptionPlace, expiredColumn string) error {
+	out := c.Rows("partition", "consumers", "start", "floor", "end", "accepted", "ready", "leased", "retrying", "acked",
+		"dead", expiredColumn)
 	for _, p := range list {
 		out.Add(p.Partition, p.Consumers, p.Start, p.Floor, p.End, p.Accepted, p.Ready, p.Leased, p.Retrying, p.Acked, p.Dead, p.Expired)
 	}

@@ -51,6 +51,9 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 		if filtered := s.Counts.Filtered(); filtered > 0 && c.Output != cli.OutputJSON && !c.Quiet {
 			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were filtered", display.Escape(s.Spec.Name), topic, filtered, s.Counts.Accepted))
 		}
+		if terms := withdrawnTerms(&f.Figures); len(terms) > 0 && isText(c) && !c.Quiet {
+			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, strings.Join(terms, ", ")))
+		}
 	}
 	return nil
 }

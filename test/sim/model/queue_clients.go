@@ -119,11 +119,16 @@ func (r *replay) checkTotals() {
 	want := Counts{Accepted: len(r.filtered), Filtered: len(r.filtered)}
 	withdrawn := Withdrawn{Filtered: len(r.filtered)}
 	for _, j := range slices.Concat(r.partitions...) {
-		want.Accepted++
+		isOwn := j.OnlyFor == "" || j.OnlyFor == r.Name
+		if isOwn {
+			want.Accepted++
+		}
 		wantLetters, wantOutputs := 0, 0
 		switch j.state {
 		case StateAcked:
-			want.Acked++
+			if isOwn {
+				want.Acked++
+			}
 		case StateDead:
 			want.Dead++
 		case StateExpired, StateCancelled:
