@@ -346,7 +346,7 @@ var letterAdvice = []adviceCase{
 		require.Contains(u, u.confirms("dlq drop"), "dropped 1 dead letter")
 		u.run("dlq redrive t --yes")
 		u.receives("t", "q", "keep")
-		require.Contains(u, u.run("dlq ls t --queue other"), "(flow cancelled)")
+		require.Contains(u, u.run("dlq ls t --queue other"), "(cancelled)")
 	}},
 	{"; skipped %s of cancelled flows", func(u *user) {
 		cancelledAndDead(u)

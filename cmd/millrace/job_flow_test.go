@@ -83,7 +83,7 @@ func TestDeadLetterCommandsNameCancelledFlows(t *testing.T) {
 		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
 		require.NotContains(t, run("dlq ls albums"), "cancelled")
 		run("jobs cancel q orders/0@0")
-		require.Contains(t, run("dlq ls albums"), "(flow cancelled) rejected")
+		require.Contains(t, run("dlq ls albums"), "(cancelled) rejected")
 		require.Contains(t, run("dlq redrive albums --yes"), "put back 0 dead letters of albums, 1 left; skipped 1 step of cancelled flows")
 		require.Contains(t, run("dlq redrive albums --dry-run -o json"), `"cancelled":1`)
 		run("topics create archive")
@@ -285,7 +285,7 @@ func TestFlowShowsADeadStepOnOneLineAndItsCancellation(t *testing.T) {
 		for _, job := range []string{"t/0@0", "t/0@1"} {
 			require.Regexp(t, `dead +1  rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
 			must(t, b, "", "jobs", "cancel", "q", job)
-			require.Regexp(t, `dead +1  \(flow cancelled\) rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
+			require.Regexp(t, `dead +1  \(cancelled\) rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
 			require.Regexp(t, `Traceback.*"flow_cancelled":true`, must(t, b, "", "jobs", "flow", "q", job, "-o", "json"))
 		}
 	})
@@ -308,7 +308,7 @@ func TestCommandsCancelAdditionalSuccessorsAndDeadFirstJobs(t *testing.T) {
 		require.Regexp(t, `"state":"cancelled".*"also":1`, run("jobs flow q t/0@0 -o json"))
 
 		require.Contains(t, run("jobs cancel q t/0@1"), "cancelled")
-		require.Contains(t, run("dlq ls t"), "(flow cancelled)")
+		require.Contains(t, run("dlq ls t"), "(cancelled)")
 		require.Contains(t, run("dlq redrive t --yes"), "put back 0 dead letters of t, 1 left")
 		run("dlq drop t --yes")
 		require.NotContains(t, run("dlq ls t"), "bug")

@@ -64,6 +64,9 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 			if view.Skip(t.Name, n) {
 				continue
 			}
+			if search.HidesMessages(ctx, t.Name, n) {
+				c.Notice("%s/%d has an open transaction; the messages in and behind it are not searched", t.Name, n)
+			}
 			matches, more, err := inPartition(n)
 			if errors.Is(err, protocol.Denied) {
 				break

@@ -151,7 +151,7 @@ type flowStep struct {
 	Also      []jobStatus `json:"also,omitzero" doc:"Up to 100 of its successors other than the next step. One in another topic is listed for each queue there that the user may read."`
 	AlsoTotal int         `json:"also_total,omitzero" doc:"The number of those successors."`
 
-	FlowCancelled bool `json:"flow_cancelled,omitzero" doc:"The job is dead and its flow was cancelled, so a redrive skips it."`
+	FlowCancelled bool `json:"flow_cancelled,omitzero" doc:"The job is dead and was cancelled, alone or with its flow, so a redrive skips it."`
 }
 
 type flowBatch struct {

@@ -69,6 +69,10 @@ func routes() []*route {
 				"Its messages have at most 4 MiB together.", withSession(publishAtomic), describedBy(describeHandlerHeader), bodyLimit(maxBatchBytes)),
 			newRoute("GET "+topic+"/messages", "read", onTopic(protocol.OpSubscribe), "Read, search or follow messages\nAnswers JSON Lines, ordered within each partition. With Accept: text/event-stream it follows "+
 				"the topic and resumes from Last-Event-ID.", withSession(read), describedBy(describeRead)),
+			newRoute("GET "+topic+"/newest", "listNewest", onTopic(protocol.OpSubscribe),
+				"List the newest messages of all partitions, and then older ones\n"+
+					"A page ends after 2 s of reading, so it can be short and still have next.",
+				withSession(listNewest)),
 			newRoute("GET /v1/search", "searchKey", onSomeTopic(protocol.OpTrace), "Find a key in all topics that the caller may read\nIt examines the newest messages and the newest 100,000 or 64 MiB of delayed batches, and returns at most 20 "+
 				"of each partition. A page ends after 1,000 partitions or 2 s, so it can be empty and still have next.", withClient(search)),
 			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key, header and id.", withPartial(trace))),

@@ -48,7 +48,9 @@ type keyMatch struct {
 type incompletePartition struct {
 	Topic     string `json:"topic"`
 	Partition uint32 `json:"partition"`
-	Error     string `json:"error,omitzero" doc:"Why it could not be searched. Without an error, it has more than 20 matches."`
+	Error     string `json:"error,omitzero" doc:"Why it could not be searched. Without an error or open_transaction, it has more than 20 matches."`
+
+	OpenTransaction bool `json:"open_transaction,omitzero" doc:"The messages in and behind an open transaction were not searched."`
 }
 
 // mayRead reports whether the caller has the right to read a topic.
@@ -92,17 +94,23 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 				out.Next = lastSearched
 				return out, nil
 			}
+			hidden := search.HidesMessages(a.ctx, topic, n)
 			matches, more, err := inPartition(n)
 			err = cmp.Or(err, a.addMatches(&out, topic, n, matches))
 			if a.ctx.Err() != nil {
 				return out, a.ctx.Err()
 			}
+			gap := incompletePartition{Topic: topic, Partition: n}
 			// A topic that was deleted meanwhile is no failure.
 			if err != nil && !errors.Is(err, protocol.UnknownTopic) {
-				out.Incomplete = append(out.Incomplete, incompletePartition{topic, n, problemOf(err).Detail})
+				gap.Error = problemOf(err).Detail
+				out.Incomplete = append(out.Incomplete, gap)
 			} else if more {
 				// The partition has more matches than one search returns.
-				out.Incomplete = append(out.Incomplete, incompletePartition{Topic: topic, Partition: n})
+				out.Incomplete = append(out.Incomplete, gap)
+			} else if hidden {
+				gap.OpenTransaction = true
+				out.Incomplete = append(out.Incomplete, gap)
 			}
 			out.Partitions, lastSearched = out.Partitions+1, fmt.Sprintf("%s/%d", topic, n)
 		}

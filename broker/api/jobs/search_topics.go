@@ -7,7 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // KeySearch looks for a key in the partitions of one topic after another.
@@ -50,4 +52,14 @@ func (s KeySearch) InTopic(ctx context.Context, topic string) InPartition {
 		}
 		return matches, more, err
 	}
+}
+
+// HidesMessages reports whether a transaction is open in a partition. A search sees neither its messages nor those
+// behind it. Call it before the search, so that a transaction which ends in between is not missed.
+func (s KeySearch) HidesMessages(ctx context.Context, topic string, partition uint32) bool {
+	if s.View.Skip(topic, partition) {
+		return false
+	}
+	open, err := txn.OpenIn(ctx, raw.Of(s.Client), txn.Partition{Topic: topic, Number: partition})
+	return err == nil && len(open) > 0 // the search needs the same right and leader, and reports their lack
 }

@@ -50,7 +50,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		facts, why := d.Facts(), d.Why()
 		if d.FlowCancelled(ctx, s.View, flows) {
 			cancelled++
-			why = "(flow cancelled) " + why
+			why = "(cancelled) " + why
 		}
 		if asText {
 			out.Add(facts.DeadLetter, facts.Origin, d.FailedIn(), facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, 70))

@@ -212,14 +212,14 @@ func flowText(rows []flowRow) string {
 	return table.String()
 }
 
-// detail returns the DETAIL column of jobs flow, the one fact that matters most about the job: that its flow was
+// detail returns the DETAIL column of jobs flow, the one fact that matters most about the job: that it was
 // cancelled, a summary of its batch or successors, its due time, or its result. For an unfinished or failed job it is
 // the progress, or else the last error, or else the worker.
 func (r *flowRow) detail() string {
 	s := r.Status
 	switch {
 	case r.FlowCancelled:
-		return "(flow cancelled) " + verb.FirstLine(s.Error, maxDetail)
+		return "(cancelled) " + verb.FirstLine(s.Error, maxDetail)
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
 	case r.Also != nil:
