@@ -106,9 +106,10 @@ function showLogin() {
 
 element('search').addEventListener('submit', event => {
   event.preventDefault();
-  const text = formValues(event.target).text.trim();
+  const { text } = formValues(event.target); // spaces can be part of a key
+  const place = parseAddress(text.trim());
   event.target.reset();
-  current.go(parseAddress(text) ? withQuery('/trace', parseAddress(text)) : withQuery('/search', { text }));
+  current.go(place ? withQuery('/trace', place) : withQuery('/search', { text }));
 });
 
 element('menu').addEventListener('click', event => showMenu(event.target.ariaExpanded !== 'true'));

@@ -45,8 +45,22 @@ export const understoodTime = text => `The position is ${time(text)} (${relative
 // timeHelp describes the times that a field accepts.
 export const timeHelp = 'a time such as 2026-11-30 10:00 +01:00 (UTC without a zone)';
 
+// relative is an element that shows the distance of a time from now, and keeps it current. Within a string, it is the
+// text of that moment.
 export function relative(text) {
   if (!text) return '–';
+  const toString = () => distance(text);
+  return Object.assign(document.createElement('time'), { dateTime: text, textContent: distance(text), toString });
+}
+
+setInterval(() => {
+  for (const element of document.querySelectorAll('time')) {
+    const text = distance(element.dateTime);
+    if (element.textContent !== text) element.textContent = text;
+  }
+}, 1000);
+
+function distance(text) {
   const seconds = Math.round((new Date(text) - Date.now()) / 1000);
   return seconds === 0 ? 'now' : seconds > 0 ? `in ${duration(seconds)}` : `${duration(-seconds)} ago`;
 }

@@ -28,3 +28,7 @@ export const jobLink = job => link(jobHref(job), jobName(job));
 
 // filterWarning is for actions that discard a backlog, whose counts leave out what a filter has not examined.
 export const filterWarning = match => (match ? ' Matches that its filter has not examined yet are discarded too.' : '');
+
+// onlyExpired removes from the count expired the jobs that the queue's activity knows as cancelled, purged or replaced.
+export const onlyExpired = (expired, { cancelled = 0, purged = 0, superseded = 0 } = {}) =>
+  Math.max(0, expired - cancelled - purged - superseded);

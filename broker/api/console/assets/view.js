@@ -7,6 +7,8 @@ import { time } from './format.js';
 const maxScannedTopics = 100;
 // In seconds. A load is also slow when the broker waits for a failed node, and then a current list matters most.
 const maxScanPause = 15;
+// In seconds. After a load has taken so long, a region says how old its content is.
+const slowLoad = 5;
 
 export class View {
   #controller = new AbortController();
@@ -43,32 +45,46 @@ export class View {
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
   // With scans, a slow load makes the pause longer, to 100 times its duration or maxScanPause,
   // and a broker with many topics is read again only on request.
-  live(seconds, load, render, { scans = false } = {}) {
+  // A region that may be out of date says so, unless its content is fixed.
+  live(seconds, load, render, { scans = false, fixed = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
-    let shown, timer, latest = 0;
+    let shown, shownAt, age, timer, latest = 0;
+    const showAge = (reason = '') => {
+      age?.remove();
+      age = actions(muted(`As of ${time(shownAt)}. ${reason}`), button('Refresh', () => run(true), { kind: 'small' }));
+      if (shown && !fixed) region.prepend(age);
+    };
     const run = async (forced = false) => {
       clearTimeout(timer);
       const turn = ++latest;
+      const slow = setTimeout(() => turn === latest && showAge('The broker is slow to answer.'), slowLoad * 1000);
       let pause = seconds;
       try {
         if (forced || !document.hidden) {
           const began = performance.now();
           const [data, manual] = await Promise.all([load(), scans && this.#hasManyTopics()]);
+          if (turn !== latest) return;
           if (scans) pause = manual ? 0 : Math.max(pause, Math.min((performance.now() - began) / 10, maxScanPause));
-          const asOf = manual && time(new Date());
-          const text = JSON.stringify([data, asOf]);
-          if (turn === latest && text !== shown && (forced || !region.querySelector('.detail'))) {
-            shown = text;
-            fill(region, asOf && actions(muted(`As of ${asOf}`), button('Refresh', () => run(true), { kind: 'small' })), render(data));
+          const text = JSON.stringify([data]);
+          const heldBack = text !== shown && !forced && region.querySelector('.detail');
+          if (heldBack) showAge('It has changed, but is not redrawn while a row is open.');
+          else {
+            age?.remove();
+            if (text !== shown) fill(region, render(data));
+            [shown, shownAt] = [text, new Date()];
+            if (!pause) showAge();
           }
         } else pause ||= 2;
       } catch (error) {
-        if (this.signal.aborted) return;
+        if (this.signal.aborted || turn !== latest) return;
         if (error.status === undefined) console.error(error);
-        if (error.status !== 0 || !shown) shown = void fill(region, note(error.message, error.status === 403 ? '' : 'bad'));
+        if (error.status === 0 && shown) showAge('The broker does not answer.');
+        else shown = void fill(region, note(error.message, error.status === 403 ? '' : 'bad'));
         pause = error.status === 0 || error.status >= 500 ? 2 : Math.min(seconds * 5, 30);
+      } finally {
+        clearTimeout(slow);
       }
-      if (pause && turn === latest && !this.signal.aborted) timer = setTimeout(run, pause * 1000);
+      if (pause && !this.signal.aborted) timer = setTimeout(run, pause * 1000);
     };
     this.signal.addEventListener('abort', () => clearTimeout(timer));
     this.#loaders.push(run);

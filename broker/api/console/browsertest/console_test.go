@@ -124,7 +124,7 @@ func messages(t *testing.T, b *browser, server *broker) {
 	b.see("tr", "orders6")
 	b.screenshot("topics")
 	b.click("main a", "orders")
-	b.see("h2", "Newest 102 messages")
+	b.see("h2", "Newest 100 messages")
 	b.enter("key", "customer-1000")
 	b.click("main button", "Search")
 	b.see("tbody tr:first-child", `customer-1000content-type=application/json {"id":9007199254740993,`)

@@ -30,7 +30,10 @@ func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
 	b.click("main a", "mailer")
 	b.see("main", "Behind a transaction")
 
+	b.open("/search?text=k")
+	b.see(".note", "An open transaction in orders/1")
 	b.open("/topics/orders")
+	b.see(".note", "hides the messages in and behind it in partition 1")
 	b.click("main a", "Transactions")
 	b.see("main tr", "1<b>billing</b>open")
 	b.see("main tr", " ago10")

@@ -58,16 +58,23 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
     ['Queue', failedIn], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const letters = list => [['Message', d => traceLink(d.origin)], ['Queue', d => (d.group ? groupLink(d.group) : d.subscription && queueLink(d.subscription))], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
-    ['Key', d => preview(d, 'key', 40)], ...headerColumns(view, list), ['Error', d => [d.flow_cancelled && [badge('flow cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
+    ['Key', d => preview(d, 'key', 40)], ...headerColumns(view, list), ['Error', d => [d.flow_cancelled && [badge('cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
+  const deaths = () => view.get(path`/topics/${topic}/queues/${ownQueue}`, { partial: true })
+    .then(q => ({ total: q.counts.dead, kept: q.dead_letter !== '-' }), () => undefined);
   // If the queue in the search has no letters, it may be mistyped, so this looks for queues that have some.
   const loadReasons = async () => {
     const list = await view.get(`${target}/reasons`, { queue, group, contains, match, by: 'pattern', partial: true });
+    if (list.total === 0 && ownQueue && !searches) return { ...list, died: await deaths() };
     if (list.total > 0 || queue === ownQueue) return list;
     const sample = await view.get(target, { contains, match, limit: 50, partial: true });
     return { ...list, others: [...new Set(sample.dead_letters.map(d => d.subscription).filter(Boolean))].sort() };
   };
-  const emptyText = ({ others, topics_without_queue: unqueued }) => {
+  const emptyText = ({ others, died, topics_without_queue: unqueued }) => {
     if (unqueued) return `The messages in ${unqueued.join(', ')} count as dead letters only once that topic has a queue named dead-letters.`;
+    if (died?.total > 0) {
+      const fate = died.kept ? 'Their letters were redriven, dropped or removed.' : 'It keeps no dead letters.';
+      return `There are no dead letters. This queue has had ${plural(died.total, 'dead job')}. ${fate}`;
+    }
     if (others?.length) return `No dead letter of ${queue} matches. Queues with dead letters include ${others.join(', ')}.`;
     return contains || match || group ? 'No dead letter matches.' : 'There are no dead letters.';
   };

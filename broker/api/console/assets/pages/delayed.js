@@ -45,7 +45,7 @@ export function delayedList(view, topic, lacks) {
   const detail = m => content(m, [['Size', bytes(m.bytes)], ['Incomplete', m.truncated && 'Only the start of the message is shown.']]);
   const list = view.live(10, load, ({ totals, messages, next }) => [
     omitted(totals),
-    totals.waiting > 0 && card(`${atLeast(totals.unavailable, count(totals.waiting))} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), `Next due ${relative(totals.next_due)}`),
+    totals.waiting > 0 && card(`${atLeast(totals.unavailable, count(totals.waiting))} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), h('span', {}, 'Next due ', relative(totals.next_due))),
     card('Delayed messages', table(columns(messages), messages, next ? searchContinues : orUnknown(totals, match ? 'No message matches.' : 'No message is waiting.'), detail), view.pager(next)),
   ]);
   return [view.filters('Search', headerField(view)), list];

@@ -12,13 +12,21 @@ const shownText = 200; // characters of a result or an error
 // The order in which a batch shows its parts' states: from ended to not begun.
 const partStates = ['acked', 'settled', 'dead', 'expired', 'cancelled', 'retrying', 'leased', 'waiting', 'ready'];
 
-// flowLoader returns a function that loads the flow of a job. Only the last step and additional successors can
-// change, so it keeps the steps before those.
+const finalStates = ['acked', 'settled', 'expired', 'cancelled'];
+
+function mayChange({ also, also_total: successors, batch }) {
+  if (batch) return Object.keys(batch.states).some(state => !finalStates.includes(state));
+  return successors > 0 && (also?.some(job => !job.ended) ?? true);
+}
+
+// flowLoader returns a function that loads the flow of a job. Only the last step, additional successors and
+// batches with unfinished or dead parts can change,
+// so it keeps the steps before those.
 export function flowLoader(view) {
   let steps = [];
   let more = false;
   const loadSteps = async first => {
-    const changing = steps.findIndex(step => step.also_total && (step.also?.some(job => !job.ended) ?? true));
+    const changing = steps.findIndex(mayChange);
     const kept = steps.slice(0, changing); // without one, all but the last
     const from = steps.at(changing)?.status ?? first;
     const finished = steps.length > 0 && from.state === 'acked' && !from.continued;
@@ -55,7 +63,8 @@ export function flowLoader(view) {
 export function isRunning({ steps, more }) {
   const last = steps.at(-1)?.status;
   if (!last) return false;
-  return Boolean(more) || !last.ended || Boolean(last.continued && !last.parts?.cancelled);
+  const awaitsRedrive = last.state === 'dead' && !steps.at(-1).flow_cancelled;
+  return Boolean(more) || !last.ended || awaitsRedrive || Boolean(last.continued && !last.parts?.cancelled);
 }
 
 const stateBadge = state => badge(state, stateTones[state]);
@@ -120,10 +129,11 @@ function role(previous) {
 function stepItem(step, previous, number, page) {
   const job = step.status;
   const movesQueue = previous && previous.status.queue !== job.queue;
-  const remarks = [role(previous), movesQueue && `in ${job.queue}`, job.attempts > 1 && plural(job.attempts, 'attempt')];
+  const remarks = [role(previous), movesQueue && `in ${job.queue}`, job.attempts > 1 && plural(job.attempts, 'attempt'),
+    step.flow_cancelled && 'a redrive skips it'];
   return h(`li.${stateTones[job.state] ?? ''}`, {},
     h('div.step', {}, h('b', {}, `${number}.`, step.type && ` ${step.type}`), jobLink(job), stateBadge(job.filtered ? 'filtered' : job.state),
-      step.flow_cancelled && badge('flow cancelled', 'warn'), muted(remarks.filter(Boolean).join(' · '))),
+      step.flow_cancelled && badge('cancelled', 'warn'), muted(remarks.filter(Boolean).join(' · '))),
     outcome(job), step.batch && batchSummary(step, page), step.also_total && alsoList(step));
 }
 

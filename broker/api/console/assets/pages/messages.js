@@ -24,56 +24,59 @@ async function readEach(view, topic, { cursor, limit, ...query }) {
   return { messages: pages.flatMap(p => p.messages), cursor: pages.map(p => p.cursor).join(), more: pages.some(p => p.more), ...outageOf(topic) };
 }
 
-// readOlder reads the messages just before the offsets in ends, which has one for each partition.
-async function readOlder(view, topic, partitions, ends) {
-  const remaining = partitions.filter(p => ends[p.partition] > p.start);
-  const each = Math.ceil(pageSize / remaining.length);
-  const starts = [...ends];
-  const pages = await Promise.all(remaining.map(({ partition, start }) => {
-    starts[partition] = Math.max(start, ends[partition] - each);
-    return readMessages(topic, { partition, from: starts[partition], to: ends[partition], limit: each }, view.signal);
-  }));
-  return { messages: pages.flatMap(p => p.messages), older: olderCursor(partitions, starts) };
+// heldBack says which partitions have messages that a list cannot show yet.
+function heldBack(view, topic) {
+  const { partition } = view.query;
+  const load = () => view.get(path`/topics/${topic}/open-transactions`, { partial: true }).then(
+    list => list.transactions.map(t => t.partition).filter(n => !partition || n === Number(partition)),
+    () => []); // the list reports a failure
+  return view.live(5, load, partitions => partitions.length > 0 && note([
+    'An ', link(path`/topics/${topic}/transactions`, 'open transaction'),
+    ` hides the messages in and behind it in partition ${partitions.join(', ')}.`], 'warn'), { fixed: true });
 }
 
-// firstOffsets returns where a page of the newest messages begins in each partition.
-function firstOffsets(partitions, messages) {
-  const offsets = [];
-  for (const p of partitions) offsets[p.partition] = p.end;
-  for (const m of messages) offsets[m.partition] = Math.min(offsets[m.partition], m.offset);
-  return offsets;
+const messageCard = (view, title, messages, none, detail, links) =>
+  card(title, table(columnsWith(headerColumns(view, messages)), messages, none, detail), links,
+    link(view.href({ live: 1, after: undefined }), 'Live tail'));
+
+function newestMessages(view, topic, detail) {
+  const { partition, after } = view.query;
+  const load = () => view.get(path`/topics/${topic}/newest`, { partition, after, limit: pageSize, partial: true });
+  return view.live(after ? 0 : 5, load, ({ messages, next, ...outage }) => {
+    const title = `${after ? '' : 'Newest '}${plural(messages.length, 'message')}`;
+    const none = next ? 'This part of the topic has no messages. Older continues before it.'
+      : orUnknown(outage, after ? 'There are no older messages.' : 'There are no messages.');
+    const links = (next || after) && actions(
+      after && link(view.href({ after: undefined }), '« Newest'),
+      next && link(view.href({ after: next }), 'Older »'));
+    return [omitted(outage), messageCard(view, title, messages, none, detail, links)];
+  });
 }
 
-// olderCursor is the text of ends for readOlder, or undefined if nothing is before these offsets.
-const olderCursor = (partitions, offsets) => (partitions.some(p => offsets[p.partition] > p.start) ? offsets.join() : undefined);
-
-const olderLinks = (view, older) => (older || view.query.after) && actions(
-  view.query.after && link(view.href({ after: undefined }), '« Newest'),
-  older && link(view.href({ after: older }), 'Older »'));
-
-function storedMessages(view, topic, detail) {
+function foundMessages(view, topic, detail) {
   const { from, partition, key, contains, match, after } = view.query;
-  const newest = !from && !key && !contains && !match;
   const load = async () => {
     // A search needs no right to describe the topic.
     const facts = await view.get(path`/topics/${topic}`).catch(error => (error.status === 403 ? { partitions: [] } : Promise.reject(error)));
     const outage = outageOf(facts);
     if (partition && outage.unavailable?.[0].partitions.includes(Number(partition))) return { messages: [], ...outage };
-    const readable = facts.partitions.filter(p => !unreadable(p) && (!partition || p.partition === Number(partition)));
-    if (newest && after) return { ...await readOlder(view, topic, readable, after.split(',').map(Number)), ...(!partition && outage) };
-    const partitions = partition ? 1 : Math.max(1, facts.partitions.length);
-    const each = Math.ceil(pageSize / partitions);
-    const query = newest ? { from: -each, limit: each * partitions } : { from, key, contains, match, cursor: after, limit: pageSize };
+    const query = { from, key, contains, match, cursor: after, limit: pageSize };
     const separately = !partition && (outage.unavailable || after?.includes(','));
-    const page = await (separately ? readEach(view, facts, query) : readMessages(topic, { ...query, partition }, view.signal));
-    return { ...page, older: newest && olderCursor(readable, firstOffsets(readable, page.messages)) };
+    return separately ? readEach(view, facts, query) : readMessages(topic, { ...query, partition }, view.signal);
   };
-  return view.live(0, load, ({ messages, cursor, more, older, ...outage }) => {
-    const sorted = messages.toSorted(byTime);
-    const none = more ? 'No match in this part of the topic. The next page continues the search.' : orUnknown(outage, newest && !after ? 'There are no messages.' : 'No message matches.');
-    return [omitted(outage), card(newest && !after ? `Newest ${plural(messages.length, 'message')}` : plural(messages.length, 'message'),
-      table(columnsWith(headerColumns(view, messages)), newest ? sorted.reverse() : sorted, none, detail), newest ? olderLinks(view, older) : view.pager(more && cursor), link(view.href({ live: 1, after: undefined }), 'Live tail'))];
+  return view.live(0, load, ({ messages, cursor, more, ...outage }) => {
+    const none = more ? 'No match in this part of the topic. The next page continues the search.'
+      : orUnknown(outage, 'No message matches.');
+    const title = plural(messages.length, 'message');
+    const links = view.pager(more && cursor);
+    return [omitted(outage), messageCard(view, title, messages.toSorted(byTime), none, detail, links)];
   });
+}
+
+function storedMessages(view, topic, detail) {
+  const { from, key, contains, match } = view.query;
+  const searches = from || key || contains || match;
+  return [heldBack(view, topic), (searches ? foundMessages : newestMessages)(view, topic, detail)];
 }
 
 function liveTail(view, topic, detail) {

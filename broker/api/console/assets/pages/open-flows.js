@@ -1,6 +1,6 @@
 // The flows that have unfinished steps in a queue.
 import { withQuery } from '../api.js';
-import { button, card, h, link, table } from '../dom.js';
+import { card, h, link, table } from '../dom.js';
 import { count, relative, time } from '../format.js';
 import { traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
@@ -21,6 +21,6 @@ export function openFlowList(view, target, queue) {
   return view.live(0, load, page => [
     omitted(page),
     card('Open flows, oldest first', table(columns, page.flows, orUnknown(page, 'No flow has an unfinished step in this queue.')),
-      view.pager(page.next), button('Refresh', () => view.refresh())),
+      view.pager(page.next)),
   ]);
 }

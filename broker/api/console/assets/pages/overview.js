@@ -1,5 +1,5 @@
 // The overview of all nodes: what needs attention, and the last hour.
-import { path } from '../api.js';
+import { path, withQuery } from '../api.js';
 import { Chart, followHistory } from '../chart.js';
 import { badge, card, h, heading, link, note, tiles } from '../dom.js';
 import { bytes, compact, count, duration, plural } from '../format.js';
@@ -22,8 +22,10 @@ export const findingList = rows =>
 
 // findings returns the rows of an overview, the most urgent first.
 function findings(view, { cluster, problems, queues, dead_letters: deadLetters, groups, unread_topics: unread = [], nodes_unmeasured: unmeasured }) {
-  const subject = p => (p.topic ? link(path`/topics/${p.topic}/partitions`, p.topic) : p.node ? link('/cluster', p.node) : 'Broker');
-  const warnings = { unread: 'Not read', expiry: 'Expires soon' };
+  const pageOf = p => (p.check === 'schedule' ? withQuery('/schedules', { contains: `${p.topic}/` })
+    : path`/topics/${p.topic}/partitions`);
+  const subject = p => (p.topic ? link(pageOf(p), p.topic) : p.node ? link('/cluster', p.node) : 'Broker');
+  const warnings = { unread: 'Not read', expiry: 'Expires soon', schedule: 'Blocked schedule' };
   const diagnoses = [
     ...queues.map(q => ({ ...q, subject: queueLink(q, `${q.topic} / ${q.name}`), diagnosis: queueDiagnosis(view, q) })),
     ...deadLetters.map(q => ({ ...q, subject: link(path`/dead-letters/${q.topic}`, q.topic),

@@ -3,7 +3,7 @@ import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, h, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
-import { filterWarning, holdsDeadLetters, queueLink, unsettled } from '../queue.js';
+import { filterWarning, holdsDeadLetters, onlyExpired, queueLink, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { diagnosisBadge } from './diagnosis.js';
@@ -22,10 +22,15 @@ const countColumn = (title, countOf) => [title, q => (countOf(q) || q.unavailabl
 
 const countColumns = () => [
   countColumn('Ready', q => q.counts.ready), countColumn('Leased', q => q.counts.leased), countColumn('Retrying', q => q.counts.retrying),
-  countColumn('Acked', q => q.counts.acked), countColumn('Dead', q => q.counts.dead), countColumn('Expired', q => q.counts.expired),
+  countColumn('Acked', q => q.counts.acked), countColumn('Dead', q => q.counts.dead),
 ];
 
-const filteredColumns = rows => (rows.some(q => q.counts.filtered) ? [countColumn('Filtered', q => q.counts.filtered)] : []);
+const expiredColumn = countColumn('Expired', q => onlyExpired(q.counts.expired, q.activity));
+
+const rareCounts = [['Cancelled', q => q.activity?.cancelled], ['Purged', q => q.activity?.purged],
+  ['Replaced', q => q.activity?.superseded], ['Filtered', q => q.counts.filtered]];
+
+const rareColumns = rows => rareCounts.filter(([, of]) => rows.some(of)).map(([title, of]) => countColumn(title, of));
 
 // queueList shows the queues of the list at target, the largest backlog first.
 export function queueList(view, target, query) {
@@ -37,8 +42,8 @@ export function queueList(view, target, query) {
   };
   const columns = [['Queue', q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter'))]], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
     ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && muted(` ${count(q.behind_transaction)} behind a transaction`)]],
-    ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns()];
-  return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table([...columns, ...filteredColumns(queues)], queues, 'There are no queues.'),
+    ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns(), expiredColumn];
+  return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table([...columns, ...rareColumns(queues)], queues, 'There are no queues.'),
     (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`))], { scans: true });
 }
 
@@ -68,8 +73,9 @@ function pauseSwitch(view, target, denied) {
 
 function partitionList(view, target) {
   const columns = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number']];
+  const removed = countColumn('Expired or removed', p => p.counts.expired); // the reasons are not known by partition
   return view.live(3, () => view.get(target, { partial: true }), ({ partitions = [], ...q }) =>
-    [omitted(q), card('', table([...columns, ...countColumns(), ...filteredColumns(partitions)], partitions))]);
+    [omitted(q), card('', table([...columns, ...countColumns(), removed, ...rareColumns(partitions)], partitions))]);
 }
 
 const queueSettings = async (view, target, denied) => [filterCard(view, target, denied), await settingsTable(view, 'queue', target, denied)];

@@ -3,10 +3,7 @@ import { path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { content } from '../message.js';
-import { unreadable } from '../partial.js';
 
-// Only so many topics with schedules are read again while the page is open.
-const refreshedTopics = 20;
 // A page shows so many schedules, and a search examines so many replies of up to 1,000 for it.
 const pageSize = 200;
 const searchedReplies = 50;
@@ -61,14 +58,9 @@ const detail = s => {
 export async function schedulesPage(view) {
   const text = (view.query.contains ?? '').toLowerCase();
   const matches = s => `${s.topic}/${s.name}`.toLowerCase().includes(text);
-  const byTopic = new Map();
   const rights = new Map();
-  let scan, turn = 0, stale = [];
 
-  // startOf is the name after which this page shows a topic's schedules.
-  const startOf = topic => (view.query.after?.startsWith(`${topic}/`) ? view.query.after.slice(topic.length + 1) : undefined);
-
-  const readAll = async () => {
+  const load = async () => {
     const found = { schedules: [], unavailable: [], next: view.query.after };
     for (let n = 0; n === 0 || (n < searchedReplies && found.next && found.schedules.length < pageSize); n++) {
       const page = await view.get('/cron', { limit: text ? 1000 : pageSize, after: found.next });
@@ -80,35 +72,13 @@ export async function schedulesPage(view) {
       found.schedules.length = pageSize;
       found.next = cursorOf(found.schedules.at(-1));
     }
-    for (const [topic, list] of Map.groupBy(found.schedules, s => s.topic)) byTopic.set(topic, list);
-    for (const topic of found.unavailable) byTopic.set(topic, []);
+    for (const { topic } of found.schedules) if (!rights.has(topic)) rights.set(topic, await view.rights({ topic }));
     return found;
-  };
-  // readAgain reads one reply of a topic. What a search has found beyond that stays as it is.
-  const readAgain = async topic => {
-    const down = unreadable((await view.get(path`/topics/${topic}`)).partitions[0]);
-    scan.unavailable = [...scan.unavailable.filter(name => name !== topic), ...(down ? [topic] : [])];
-    const { schedules, next } = down ? { schedules: [] } : await view.get(path`/topics/${topic}/cron`, { limit: text ? 1000 : pageSize, after: startOf(topic) });
-    const onThisPage = s => !scan.next?.startsWith(`${topic}/`) || cursorOf(s) <= scan.next;
-    const beyond = next ? byTopic.get(topic).filter(s => s.name > next) : [];
-    byTopic.set(topic, [...schedules.filter(s => matches(s) && onThisPage(s)), ...beyond]);
-  };
-  const readTopic = topic => readAgain(topic).catch(error => (error.status === 404 || error.status === 403 ? byTopic.delete(topic) : Promise.reject(error)));
-  // The page is read once. After that the cost does not depend on the number of topics or schedules.
-  const load = async () => {
-    const topics = [...byTopic.keys()];
-    const some = Array.from({ length: Math.min(topics.length, refreshedTopics) }, () => topics[turn++ % topics.length]);
-    for (const topic of new Set([...stale.splice(0), ...some])) await readTopic(topic);
-    scan ??= await readAll();
-    for (const topic of [...byTopic.keys()].filter(topic => !rights.has(topic)).slice(0, 100)) rights.set(topic, await view.rights({ topic }));
-    return { schedules: [...byTopic.values()].flat(), now: Date.now() };
   };
 
   const change = (s, action) => async () => {
     const result = await action();
     if (result) notify(`${s.name} ${result.paused ? 'is paused' : result.next_times[0] ? `runs next ${relative(result.next_times[0])}` : 'has no next run'}.`);
-    if (result) byTopic.set(s.topic, (byTopic.get(s.topic) ?? []).map(shown => (shown.name === s.name ? result : shown)));
-    stale.push(s.topic);
     view.refresh();
   };
   const buttons = s => {
@@ -124,11 +94,12 @@ export async function schedulesPage(view) {
   return [
     heading('Schedules'),
     view.filters('Search', field('Name contains', 'contains', { value: view.query.contains })),
-    view.live(5, load, ({ schedules }) => [
-      scan.unavailable.length > 0 && note(`The schedules of ${scan.unavailable.join(', ')} could not be read.`, 'warn'),
-      text && scan.next && note(`The search has reached ${scan.next}, and continues on the next page.`),
+    // A search can read many replies, so it is repeated only on request.
+    view.live(text ? 0 : 5, load, ({ schedules, unavailable, next }) => [
+      unavailable.length > 0 && note(`The schedules of ${unavailable.join(', ')} could not be read.`, 'warn'),
+      text && next && note(`The search has reached ${next}, and continues on the next page.`),
       card(plural(schedules.length, 'schedule'), schedules.length > 0 ? table(columns, schedules, undefined, detail)
-        : empty(text ? 'No schedule matches.' : scan.next || view.query.after ? 'This page has no schedules.' : 'There are no recurring schedules. millrace cron set creates one.'), view.pager(scan.next)),
-    ]),
+        : empty(text ? 'No schedule matches.' : next || view.query.after ? 'This page has no schedules.' : 'There are no recurring schedules. millrace cron set creates one.'), view.pager(next)),
+    ], { scans: !text }),
   ];
 }

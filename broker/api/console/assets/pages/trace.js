@@ -67,7 +67,7 @@ async function result(view) {
   });
   if (!offset) return trace;
   return h('div.columns', {}, trace,
-    view.live(0, async () => (await messageAt()) ?? null, m => m && card('Message', h('div.pad', {}, content(m, [['Topic', link(path`/topics/${topic}`, topic)]], resendButton(view, m, lacks))))));
+    view.live(0, async () => (await messageAt()) ?? null, m => m && card('Message', h('div.pad', {}, content(m, [['Topic', link(path`/topics/${topic}`, topic)]], resendButton(view, m, lacks)))), { fixed: true }));
 }
 
 export async function tracePage(view) {
