@@ -330,7 +330,9 @@ func TestARedriveReachesOnlyTheQueueThatFailed(t *testing.T) {
 				for name, want := range map[string][]string{"one": {"a", "b", "c"}, "two": {"b", "c"}, "none": {"c"}, "later": {"a", "b", "c"}} {
 					require.Equal(t, want, p.work(name, 5*time.Second, nil), name)
 					counts := p.describe(name).Counts
-					require.Equal(t, protocol.QueueCounts{Accepted: 6, Acked: 6 - counts.Dead, Dead: counts.Dead}, counts, name)
+					own := map[string]uint64{"one": 5, "two": 4, "none": 3, "later": 3}[name] // with its own copies
+					wantCounts := protocol.QueueCounts{Accepted: own, Acked: own - counts.Dead, Dead: counts.Dead}
+					require.Equal(t, wantCounts, counts, name)
 				}
 				read := 0
 				for _, err := range p.c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End)) {
@@ -373,7 +375,7 @@ func TestBacklogPauseAndRedriveOnACluster(t *testing.T) {
 		p.mustSend(2, "d")
 		require.Empty(t, p.work("failing", 5*time.Second, nil))
 		require.Equal(t, []string{"d"}, p.work("other", 5*time.Second, nil))
-		require.Equal(t, protocol.QueueCounts{Accepted: 7, Acked: 7}, p.describe("other").Counts)
+		require.Equal(t, protocol.QueueCounts{Accepted: 4, Acked: 4}, p.describe("other").Counts)
 		require.NoError(t, p.c.ResumeSubscription(t.Context(), "t", "failing"))
 		require.ElementsMatch(t, []string{"a", "b", "c", "d"}, p.work("failing", 5*time.Second, nil))
 		p.mustSend(0, "e")

@@ -37,6 +37,6 @@ func TestBacklogPauseAndOnlyFailedFromTheCommandLine(t *testing.T) {
 		require.Contains(t, must(t, b, "", "topics", "show", "t"), "backlog: 2 of 2 messages, 2 allowed per partition; 1 of 1 partition is full and refuses publishes")
 		must(t, b, "", "subs", "resume", "t", "other")
 		other := parsed(t, must(t, b, "", "subs", "show", "t", "other", "-o", "json"))
-		require.Equal(t, []any{false, 2.0, 1.0}, []any{other["paused"], other["ready"], other["acked"]})
+		require.Equal(t, []any{false, 2.0, 0.0}, []any{other["paused"], other["ready"], other["acked"]})
 	})
 }

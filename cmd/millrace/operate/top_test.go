@@ -17,7 +17,7 @@ import (
 )
 
 func at(second int, stats map[string]uint64) sample {
-	return sample{time.Unix(int64(second), 0), stats}
+	return sample{at: time.Unix(int64(second), 0), stats: stats}
 }
 
 func TestRatesUseDeltasAndHandleRestarts(t *testing.T) {
