@@ -1,6 +1,6 @@
 // The router, the sidebar and the login.
-import { send, withQuery } from './api.js';
-import { actions, button, field, fill, formValues, h, muted, note, stack } from './dom.js';
+import { get, send, withQuery } from './api.js';
+import { actions, ask, button, field, fill, formValues, h, muted, note, stack } from './dom.js';
 import { parseAddress } from './format.js';
 import { clusterPage } from './pages/cluster.js';
 import { deadLettersPage } from './pages/dead-letters.js';
@@ -76,16 +76,19 @@ function showAccount({ auth, user, version }) {
     auth && button('Log out', () => send('POST', '/logout').finally(show), { kind: 'small' }));
 }
 
+const loginFields = () => [
+  field('User', 'user', { autocomplete: 'username' }),
+  field('Password', 'password', { type: 'password', autocomplete: 'current-password' }),
+  muted('or'), field('Token', 'token', { type: 'password' }),
+];
+
 function loginForm() {
   const failure = stack();
   const onsubmit = event => {
     event.preventDefault();
     send('POST', '/login', formValues(event.target)).then(show, error => fill(failure, note(error.message, 'bad')));
   };
-  return h('form.card.stack.login', { onsubmit }, h('h1', {}, 'Log in'),
-    field('User', 'user', { autocomplete: 'username' }),
-    field('Password', 'password', { type: 'password', autocomplete: 'current-password' }),
-    muted('or'), field('Token', 'token', { type: 'password' }),
+  return h('form.card.stack.login', { onsubmit }, h('h1', {}, 'Log in'), loginFields(),
     failure, h('button.primary', { type: 'submit' }, 'Log in'));
 }
 
@@ -103,6 +106,33 @@ function showLogin() {
   main.dataset.page = 'login';
   (main.querySelector('input') ?? main).focus();
 }
+
+let renewing = false;
+
+// renewLogin asks for a login above an open dialog, so that the dialog keeps its text.
+async function renewLogin() {
+  if (renewing || !isSecureContext) return;
+  renewing = true;
+  const account = await ask({
+    title: 'Log in', confirm: 'Log in',
+    body: [note('Your login has ended. Log in to continue with what you have entered.'), loginFields()],
+    submit: credentials => send('POST', '/login', credentials).then(() => get('/me')),
+  });
+  renewing = false;
+  if (!account) return;
+  showAccount(account);
+  current.refresh();
+}
+
+// The regions of a page load separately, so one cause, such as a missing queue, fails several of them.
+function hideRepeatedErrors() {
+  const shown = new Set();
+  for (const alert of [...main.querySelectorAll('[role=alert]:not(.heading *)'), ...main.querySelectorAll('.heading [role=alert]')]) {
+    alert.hidden = shown.has(alert.textContent);
+    shown.add(alert.textContent);
+  }
+}
+new MutationObserver(hideRepeatedErrors).observe(main, { childList: true, subtree: true });
 
 element('search').addEventListener('submit', event => {
   event.preventDefault();
@@ -125,6 +155,6 @@ element('theme').value = document.documentElement.dataset.theme = localStorage.g
 element('theme').addEventListener('change', event => localStorage.setItem('theme', (document.documentElement.dataset.theme = event.target.value)));
 
 addEventListener('broker-reachable', event => { element('offline').hidden = event.detail; });
-addEventListener('login-required', showLogin);
+addEventListener('login-required', () => (document.querySelector('dialog') ? renewLogin() : showLogin()));
 addEventListener('hashchange', show);
 show();

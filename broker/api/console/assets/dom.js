@@ -81,36 +81,87 @@ export function table(columns, items, none, detail) {
   return h('div.scroll', {}, h('table', {}, h('thead', {}, head), h('tbody', {}, items.map(item => tableRow(columns, item, detail)))));
 }
 
-// field is a labelled input. choices makes it a select, and multiline a text area.
+// field is a labelled input. multiline makes it a text area, and choices a select of [value, text, disabled] entries.
 export function field(label, name, { value = '', choices, multiline, help, ...attributes } = {}) {
   const control = h(choices ? 'select' : multiline ? 'textarea' : 'input', { name: controlName(name), autocomplete: 'off', ...attributes },
-    choices?.map(c => [c].flat()).map(([choice, text = choice]) => h('option', { value: choice }, text)));
+    choices?.map(c => [c].flat()).map(([choice, text = choice, disabled]) => h('option', { value: choice, disabled }, text)));
   if (value !== '' || !choices) control.value = value ?? '';
+  if (multiline) keepLineEnds(control, value ?? '');
   return h('label.field', {}, h('span', {}, label), control, help && h('small', {}, help));
 }
+
+const exactTexts = new WeakMap();
+
+// A text area turns every line end into LF. keepLineEnds applies each edit to the original text instead, in which a
+// new line ends as the first one does.
+function keepLineEnds(area, original) {
+  if (!original.includes('\r')) return;
+  const lineEnd = /\r\n?|\n/.exec(original)?.[0] ?? '\n';
+  const split = text => text.match(/\r\n|[^]/g) ?? [];
+  let units = split(original); // one for each character of the text area
+  const update = () => {
+    const edited = split(area.value);
+    const same = (unit, shown) => shown === (unit[0] === '\r' ? '\n' : unit);
+    const shorter = Math.min(units.length, edited.length);
+    let head = 0, tail = 0;
+    while (head < shorter && same(units[head], edited[head])) head++;
+    while (head + tail < shorter && same(units.at(-1 - tail), edited.at(-1 - tail))) tail++;
+    const inserted = edited.slice(head, edited.length - tail).map(c => (c === '\n' ? lineEnd : c));
+    units = units.slice(0, head).concat(inserted, units.slice(units.length - tail));
+    return units.join('');
+  };
+  area.addEventListener('input', update);
+  exactTexts.set(area, update);
+}
+
+// valueOf is the text of a control, with the line ends that it was given.
+export const valueOf = control => exactTexts.get(control)?.() ?? control.value;
 
 // A control is a property of its form, so one named contains would hide the method form.contains.
 const controlName = name => (name === 'contains' ? 'substring' : name);
 const fieldName = name => (name === 'substring' ? 'contains' : name);
 
-export const formValues = form => Object.fromEntries([...new FormData(form)].map(([name, value]) => [fieldName(name), value]));
+export const formValues = form => Object.fromEntries([...new FormData(form)].map(([name, value]) =>
+  [fieldName(name), exactTexts.get(form.elements.namedItem(name))?.() ?? value]));
 
+const maxNotices = 3;
+
+// notify shows the result of an action. Its time runs only once the tab is visible.
 export function notify(text, tone = 'good') {
   const notice = note(text, tone);
-  document.getElementById('notices').replaceChildren(notice);
-  setTimeout(() => notice.remove(), tone === 'good' ? 6000 : 20_000);
+  const notices = document.getElementById('notices');
+  notices.append(notice);
+  if (notices.children.length > maxNotices) (notices.querySelector('.good:not(:last-child)') ?? notices.firstChild).remove();
+  const expire = () => setTimeout(() => notice.remove(), tone === 'good' ? 6000 : 20_000);
+  if (document.hidden) document.addEventListener('visibilitychange', expire, { once: true });
+  else expire();
 }
+
+// The second click of a double click would repeat an action, or hit the button that has appeared under the pointer.
+const isRepeatedClick = event => event.detail > 1;
+
+// running has the button of each action that is under way, by its label, since a live region replaces its buttons.
+const running = new Map();
 
 // button runs an action and shows its error. If denied names a right that the user lacks, the button is disabled.
 export function button(label, action, { kind = '', denied } = {}) {
-  const onclick = async () => {
+  const onclick = async event => {
+    if (isRepeatedClick(event) || running.get(label) === element) return;
+    if (running.has(label)) return notify(`"${label}" is still under way.`, 'warn');
+    running.set(label, element);
+    element.ariaDisabled = 'true'; // a disabled button would lose the keyboard focus
     try {
       await action();
     } catch (error) {
-      notify(error.message, 'bad');
+      if (error.name !== 'AbortError') notify(error.message, 'bad'); // a read ends when the user leaves its page
+    } finally {
+      running.delete(label);
+      element.ariaDisabled = null;
     }
   };
-  return h(`button.${kind}`, { type: 'button', disabled: Boolean(denied), title: denied && `You need the right "${denied}".`, onclick }, label);
+  const title = denied && `You need the right "${denied}".`;
+  const element = h(`button.${kind}`, { type: 'button', disabled: Boolean(denied), title, onclick }, label);
+  return element;
 }
 
 // copyButton puts text() on the clipboard. Browsers offer navigator.clipboard only with HTTPS and on localhost.
@@ -132,27 +183,51 @@ export function copyButton(label, text) {
 }
 
 // ask shows a dialog. submit gets the form's values; an error that it throws is shown, and the dialog stays open.
+// While submit runs, nothing closes the dialog, because a request that was sent cannot be taken back.
 // ask resolves to the result of submit, or to undefined if the user cancels.
 export function ask({ title, body, confirm, danger, submit }) {
-  return new Promise(resolve => {
-    let result;
-    const failure = stack();
-    const accept = h(danger ? 'button.danger' : 'button.primary', { type: 'submit' }, confirm);
-    const onsubmit = async event => {
-      event.preventDefault();
-      accept.disabled = true;
-      try {
-        result = (await submit(formValues(event.target))) ?? true;
-        dialog.close();
-      } catch (error) {
-        fill(failure, note(error.message, 'bad'));
-        accept.disabled = false;
-      }
-    };
-    const cancel = h('button', { type: 'button', autofocus: danger, onclick: () => dialog.close() }, 'Cancel');
-    const dialog = h('dialog', { 'aria-label': title, onclose: () => { dialog.remove(); resolve(result); } },
-      h('form', { onsubmit }, h('h2', {}, title), body, failure, actions(cancel, accept)));
-    document.body.append(dialog);
-    dialog.showModal();
-  });
+  const { promise, resolve } = Promise.withResolvers();
+  const finish = result => {
+    dialog.close();
+    dialog.remove();
+    resolve(result);
+  };
+  const keepOpen = event => controls.disabled && event.preventDefault();
+  const setWaiting = waiting => {
+    controls.disabled = waiting;
+    progress.textContent = waiting ? 'Waiting for the broker…' : '';
+    if (waiting) addEventListener('beforeunload', keepOpen);
+    else removeEventListener('beforeunload', keepOpen);
+  };
+  const onsubmit = async event => {
+    event.preventDefault();
+    if (controls.disabled) return;
+    const values = formValues(event.target); // disabled controls have no values
+    const focused = document.activeElement;
+    fill(failure);
+    setWaiting(true);
+    try {
+      const result = await submit(values);
+      setWaiting(false);
+      finish(result ?? true);
+    } catch (error) {
+      setWaiting(false);
+      fill(failure, note(error.message, 'bad'));
+      focused.focus();
+      failure.scrollIntoView({ block: 'nearest' });
+    }
+  };
+  // A second Escape and a change of the page close a dialog without asking.
+  const onclose = () => (controls.disabled ? dialog.showModal() : finish());
+
+  const failure = stack();
+  const progress = h('span.muted', { role: 'status' });
+  const cancel = h('button', { type: 'button', autofocus: danger, onclick: e => isRepeatedClick(e) || finish() }, 'Cancel');
+  const accept = h(danger ? 'button.danger' : 'button.primary',
+    { type: 'submit', onclick: e => isRepeatedClick(e) && e.preventDefault() }, confirm);
+  const controls = h('fieldset.stack', {}, h('h2', {}, title), body, failure, actions(progress, cancel, accept));
+  const dialog = h('dialog', { 'aria-label': title, oncancel: keepOpen, onclose }, h('form', { onsubmit }, controls));
+  document.body.append(dialog);
+  dialog.showModal();
+  return promise;
 }

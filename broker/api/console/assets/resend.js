@@ -3,6 +3,7 @@ import { publishLine } from './api.js';
 import { ask, button, field, note, notify } from './dom.js';
 import { address } from './format.js';
 import { asLine, isReadable } from './message.js';
+import { moveLetters } from './pages/dead-letters.js';
 
 const idHeader = 'x-message-id';
 const maxEditedLength = 64 << 10;
@@ -13,13 +14,9 @@ const originHeaders = ['x-redriven', 'x-flow-parent', 'x-flow-origin', 'x-parts'
 async function resend(view, m) {
   const has = name => m.headers.some(header => header.name === name);
   const editor = m.value?.length <= maxEditedLength && field('Value', 'value', { value: m.value, multiline: true });
-  // A text area changes line endings, so its text is sent only if the user has edited it.
-  const textArea = editor && editor.querySelector('textarea');
-  const unedited = textArea && textArea.value;
-  const submit = async ({ topic, partition, id }) => {
-    const line = asLine(m);
+  const submit = async ({ topic, partition, id, value = m.value }) => {
+    const line = { ...asLine(m), value };
     line.headers = line.headers.filter(({ name }) => !originHeaders.includes(name) && !(name === idHeader && id === 'remove'));
-    if (textArea && textArea.value !== unedited) line.value = textArea.value;
     if (partition) line.partition = Number(partition);
     // The broker deduplicates only a line with the field id, whatever its headers are.
     return { topic: topic.trim(), ...await publishLine(topic.trim(), line) };
@@ -28,6 +25,7 @@ async function resend(view, m) {
     title: `Send ${address(m)} again`, confirm: 'Send', submit,
     body: [
       note("This publishes a new message with the same key, value, headers and priority. All of the topic's queues and groups can receive it.", 'warn'),
+      m.state === 'dead' && note('A dead letter of this job stays. If it is redriven too, the job runs twice.', 'warn'),
       has('x-flow-parent') && note('This job is a step of a flow. The copy does not belong to that flow.', 'warn'),
       has('x-batch') && note("This job is the callback of a batch. The copy cannot read the results of the batch's parts.", 'warn'),
       field('Topic', 'topic', { value: m.topic, required: true }),
@@ -42,6 +40,14 @@ async function resend(view, m) {
   view.refresh();
 }
 
-// resendButton is for a message with its topic, partition and offset.
-export const resendButton = (view, m, lacks) =>
-  isReadable(m) && button('Send again', () => resend(view, m), { kind: 'small', denied: lacks('topic', 'write') });
+// The broker's headers come first in a dead letter.
+const isDeadLetter = m => m.headers[0]?.name === 'x-origin-topic' && m.headers.some(({ name }) => name === 'x-dead-at');
+
+// resendButton is for a message with its topic, partition and offset. A dead letter is redriven instead, because its
+// copy would be a second letter for the same job.
+export function resendButton(view, m, lacks) {
+  if (!isReadable(m)) return undefined;
+  const options = { kind: 'small', denied: lacks('topic', 'write') };
+  if (isDeadLetter(m)) return button('Redrive', () => moveLetters(view, m.topic, 'redrive', { letters: [address(m)] }), options);
+  return button('Send again', () => resend(view, m), options);
+}

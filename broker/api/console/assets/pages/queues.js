@@ -1,6 +1,6 @@
 // The list of queues, and one queue with its tabs.
 import { boundAt, getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, h, heading, link, muted, note, stack, table, tabs } from '../dom.js';
+import { actions, ask, badge, button, card, field, h, heading, link, muted, note, notify, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
 import { filterWarning, holdsDeadLetters, onlyExpired, queueLink, unsettled } from '../queue.js';
@@ -58,7 +58,9 @@ async function deleteQueue(view, target) {
     body: note(`This discards its backlog of ${plural(unsettled(queue), 'message')} and stops ${plural(queue.consumers, 'consumer')}.${filterWarning(queue.match)} The messages stay in the topic, so a worker that creates the queue again may receive all of them.`, 'warn'),
     submit: () => sendBound('DELETE', target),
   });
-  if (done) view.go('/queues');
+  if (!done) return;
+  notify(`The queue ${queue.name} is deleted.`);
+  view.go('/queues');
 }
 
 // pauseSwitch shows whether a queue is paused, with the button that changes it.

@@ -1,6 +1,6 @@
 // The recurring schedules of all topics.
 import { path, send } from '../api.js';
-import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table } from '../dom.js';
+import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table, valueOf } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { content } from '../message.js';
 
@@ -32,7 +32,7 @@ async function edit(view, target) {
     textField('Key', 'key'), textField('Value', 'value', { multiline: true })];
   const changed = body.flatMap(e => [...e.querySelectorAll('[name]')]).map(control => {
     const first = control.value;
-    return () => (control.value === first ? {} : { [control.name]: control.name === 'key' ? control.value || undefined : control.value });
+    return () => (control.value === first ? {} : { [control.name]: control.name === 'key' ? control.value || undefined : valueOf(control) });
   });
   return ask({
     title: 'Edit the schedule', confirm: 'Save', body: [body, muted('Its headers and a pause are kept. A change makes you its owner.')],

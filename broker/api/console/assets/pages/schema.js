@@ -51,7 +51,9 @@ async function removeSchema(view, name) {
     body: note('This removes all its versions. The topic then accepts any value.', 'warn'),
     submit: () => sendBound('DELETE', target),
   });
-  if (done) view.go(target);
+  if (!done) return;
+  notify('The schema is removed.');
+  view.go(target);
 }
 
 export function schemaView(view, name, denied) {
