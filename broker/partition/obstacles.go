@@ -3,6 +3,7 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/storage"
@@ -83,7 +84,7 @@ func (q *queueState) describeJob(job activity.Job, log *storage.Log, now int64) 
 		job.Deferred = it.State == protocol.StateRetrying
 	}
 	last, _ := q.machine.LastFailure(job.Offset)
-	job.Error = activity.Quote(last.Error)
+	job.Error = activity.Quote(display.ErrorLine(last.Error))
 	if job.Waiting > 0 && log != nil {
 		job.Key = activity.Quote(string(logread.KeyAt(q.state.reader(), job.Offset)))
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
@@ -177,16 +176,13 @@ func (q *Queue) markDead(s *protocol.Settled, reason string) {
 // truncateReason shortens a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
 func truncateReason(reason string) string { return truncate(reason, protocol.MaxReason) }
 
-// truncate shortens reason to at most n bytes, at a UTF-8 character boundary. The result is a copy, so that it does not
+// truncate shortens reason to at most n bytes, and keeps its meaningful line. The result is a copy, so that it does not
 // keep the long string in memory.
 func truncate(reason string, n int) string {
 	if len(reason) <= n {
 		return reason
 	}
-	for n > 0 && !utf8.RuneStart(reason[n]) {
-		n--
-	}
-	return strings.Clone(reason[:n])
+	return strings.Clone(display.ClipError(reason, n))
 }
 
 // ApplySettle replays rec at its append time. It skips messages that are no longer in the expected state because of

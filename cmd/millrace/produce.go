@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -175,25 +176,12 @@ func (t *textFlag) String() string { return t.text }
 // headersFlag collects NAME:VALUE and NAME=VALUE.
 type headersFlag []client.Header
 
-// Set adds a header that is written as NAME:VALUE or NAME=VALUE. The first colon normally separates the name from the
-// value. The = does so if there is no colon, or if the first colon belongs to a URL, as in source=https://example.com.
-// Any other = before the first colon is ambiguous.
+// Set adds a header.
 func (h *headersFlag) Set(text string) error {
-	name, value, ok := strings.Cut(text, ":")
-	if i := strings.IndexByte(name, '='); i > 0 && (!ok || strings.HasPrefix(value, "//")) {
-		return h.add(text[:i], text[i+1:])
+	name, value, err := manage.ParseHeader(text)
+	if err != nil {
+		return err
 	}
-	if !ok || name == "" || name[0] == '=' {
-		return errors.New("not NAME:VALUE or NAME=VALUE")
-	}
-	if strings.Contains(name, "=") {
-		return fmt.Errorf("either = or : could end the name; write %s", strings.Replace(text, "=", ":", 1))
-	}
-	return h.add(name, strings.TrimPrefix(value, " "))
-}
-
-// add checks a header, and appends it.
-func (h *headersFlag) add(name, value string) error {
 	if err := flow.CheckHeader(name, []byte(value)); err != nil {
 		return err
 	}

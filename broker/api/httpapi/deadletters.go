@@ -87,6 +87,7 @@ type deadLetter struct {
 	jobs.LetterFacts
 	Lane          string `json:"lane,omitzero" enum:"critical,high,low,background"`
 	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It was cancelled, or is a step of a cancelled flow, so a redrive skips it."`
+	errorSummary
 }
 
 type deadLetterList struct {
@@ -126,7 +127,8 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if err != nil {
 			return err
 		}
-		letter := deadLetter{d.Facts(), laneText(d.Lane.Number()), d.FlowCancelled(a.ctx, a.available, flows)}
+		letter := deadLetter{d.Facts(), laneText(d.Lane.Number()), d.FlowCancelled(a.ctx, a.available, flows),
+			summarizeError(d.Error)}
 		out.Letters, size = append(out.Letters, withContent[deadLetter]{letter, content}), size+content.size()
 		return nil
 	})
@@ -163,11 +165,12 @@ type reason struct {
 
 	Queues []string `json:"queues,omitzero" doc:"The queues in which these letters died, at most 100."`
 	Groups []string `json:"groups,omitzero" doc:"The consumer groups in which these letters died, at most 100."`
+	errorSummary
 }
 
 type reasonsInput struct {
 	letterFilter
-	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors that differ only in IDs: words with a digit, other than status codes, and email addresses."`
+	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors whose summaries differ only in IDs: words with a digit, other than status codes, and email addresses."`
 	partialChoice
 }
 
@@ -208,6 +211,7 @@ func listReasons(a admin, in *reasonsInput) (reasonList, error) {
 			// No single error stands for the group, so its pattern is shown instead.
 			r.Error = strings.TrimPrefix(g.Name, g.Reason+": ")
 		}
+		r.errorSummary = summarizeError(r.Error)
 		out.Reasons = append(out.Reasons, r)
 	}
 	return out, err

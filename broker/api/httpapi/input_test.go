@@ -42,7 +42,7 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 			{"POST /v1/topics/t/dead-letters/drop?reason=x&queue=", "", `"queue": is empty`},
 			{"POST /v1/topics/t/dead-letters/drop?all=", "", `"all": is empty`},
 			{"POST /v1/topics/t/queues/q/redrive", `{"reason":""}`, `"reason": is empty`},
-			{"POST /v1/topics/t/messages?header=type=order:placed", "x", "not name:value"},
+			{"POST /v1/topics/t/messages?header=type=order:placed", "x", "write type:order:placed"},
 			{"GET /v1/topics/t/dead-letters", `{"reason":"x"}`, `"reason"`},
 			{"GET /v1/topics/t/trace?offset=0&from=end", "", `"from"`},
 			{"PUT /v1/topics/t/cron/n", `{"every":"24h","zone":"Asia/Tokyo"}`, `"zone"`},

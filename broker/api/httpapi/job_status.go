@@ -2,9 +2,11 @@ package httpapi
 
 import (
 	"cmp"
+	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -54,11 +56,50 @@ func findTask(a admin, in *awaitedJob) (*jobs.Task, error) {
 
 type jobInput struct {
 	jobQuery
+	Address string `query:"address" doc:"In place of partition with offset or ticket: topic/partition@offset or topic/partition#ticket. The topic may be left out."`
+
 	Wait       duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
 	Follow     bool     `query:"follow" doc:"If the job has continued in a flow, was replaced under latest or was redriven, answer for the last job that this leads to. A wait always does."`
 	OmitResult bool     `query:"omit_result" doc:"Leave out a result of more than 1,000 bytes."`
 
 	RequireWorker bool `query:"require_worker" doc:"If the queue has no worker when the request arrives, do not wait, and set no_worker. Implies follow, and needs the right to describe the queue."`
+}
+
+// resolveAddress replaces the parameter address by the position that it names.
+func (in *jobInput) resolveAddress() error {
+	if in.Address == "" {
+		return nil
+	}
+	if in.Partition != nil || in.Offset != nil || in.Ticket != nil {
+		return badRequest(`give either "address", or "partition" with "offset" or "ticket"`)
+	}
+	text := strings.TrimSpace(in.Address)
+	if !strings.Contains(text, "/") {
+		text = in.Topic + "/" + text
+	}
+	if topic, _, _ := strings.Cut(text, "/"); topic != in.Topic {
+		return badRequest(`"address": %.100q is not in topic %s`, text, in.Topic)
+	}
+	if strings.Contains(text, "#") {
+		t, err := protocol.ParseTicket(text)
+		in.Partition, in.Ticket = &t.Partition, &t.Index
+		return err
+	}
+	a, err := protocol.ParseAddress(text)
+	in.Partition, in.Offset = &a.Partition, &a.Offset
+	return err
+}
+
+// errorSummary is part of every response that has a handler's error.
+type errorSummary struct {
+	ErrorSummary string `json:"error_summary,omitzero" doc:"If error has several lines: the one that says what went wrong, such as the exception of a traceback."`
+}
+
+func summarizeError(text string) errorSummary {
+	if line := display.ErrorLine(text); line != text {
+		return errorSummary{line}
+	}
+	return errorSummary{}
 }
 
 type jobStatus struct {
@@ -91,6 +132,8 @@ type jobStatus struct {
 	Chained     bool       `json:"chained,omitzero" doc:"This is a later step of the flow that was followed."`
 	Type        string     `json:"type,omitzero" doc:"Of a part, and in getFlow: its header x-job-type. A part that has continued keeps its own."`
 
+	errorSummary
+
 	NoWorker bool `json:"no_worker,omitzero" doc:"With require_worker: the job has not ended, and its queue has no worker."`
 }
 
@@ -116,6 +159,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: instantOf(s.NextAttempt), Holder: s.Holder,
 		LeaseUntil: instantOf(s.LeaseUntil), EndedAt: instantOf(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
 		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type, Filtered: s.Filtered}
+	out.errorSummary = summarizeError(s.Error)
 	if next := s.ContinuedBy; next.Topic != "" {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
 	}
@@ -161,6 +205,9 @@ func valueOr[T any](p *T, otherwise T) T {
 // getJob returns the status of a job, after waiting for its end if the request asks for that. For a dead job it also
 // looks for the copy that a redrive has made.
 func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
+	if err := in.resolveAddress(); err != nil {
+		return jobStatus{}, err
+	}
 	job, err := in.job(x)
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), err); err != nil {
 		return jobStatus{}, err

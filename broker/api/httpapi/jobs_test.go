@@ -206,6 +206,38 @@ func TestDeadLettersAreSearchedAndGroupedByPattern(t *testing.T) {
 	})
 }
 
+func TestALongTracebackIsSummarizedByItsException(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		stack := "Traceback (most recent call last):\n" + strings.Repeat("  File \"pay.py\", line 7, in pay\n", 60)
+		a.topic("t", 1)
+		for _, status := range []string{"404", "503"} {
+			a.ok("POST /v1/topics/t/messages", "dies")
+			a.receiveAll(1, "dead", fmt.Sprintf(`"reason":%q`, stack+"Failed: upstream said "+status))
+		}
+		a.ok("POST /v1/topics/t/messages", "fails")
+		a.receiveAll(1, "nack", fmt.Sprintf(`"delay":"1h","reason":%q`, stack+"KeyError: 'total'"))
+		testenv.Sleep(15 * time.Second)
+
+		const both = "Failed: upstream said 404 Failed: upstream said 503"
+		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.error_summary", both)
+		a.ok("GET /v1/topics/t/dead-letters/reasons?by=pattern").has("reasons.*.error_summary", both)
+		a.ok("GET"+q+"/messages").has("messages.*.error_summary", "KeyError: 'total'")
+		a.ok("GET"+q+"/job?address=t/0@2").has("error_summary", "KeyError: 'total'")
+		a.ok("GET"+q+"/job?address=0@0").has("error_summary", "rejected: Failed: upstream said 404")
+		diagnosis := a.ok("GET" + q + "/activity").get("diagnosis")
+		require.Regexp(t, "upstream said|KeyError", diagnosis)
+		require.NotContains(t, diagnosis, "Traceback")
+	})
+}
+
+func TestAHeaderInTheQueryIsReadAsOnTheCommandLine(t *testing.T) {
+	run(t, func(_ *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/messages?header=type:%20paid&header=type=paid&header=url=https://a", "v")
+		a.ok("GET /v1/topics/t/messages").has("headers.*.name", "type type url").has("headers.*.value", "paid paid https://a")
+	})
+}
+
 func TestTraceLinksToTheRedrivenCopy(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
 		for _, p := range []string{"1", "1", "1", "2"} { // identical, and with equal offsets

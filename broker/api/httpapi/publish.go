@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
@@ -44,7 +45,7 @@ type publishInput struct {
 	Priority    string    `query:"priority" enum:"critical,high,normal,low,background"`
 	TTL         duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
 	MaxAttempts *uint16   `query:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
-	Headers     []string  `query:"header" long:"yes" doc:"name:value; may be repeated."`
+	Headers     []string  `query:"header" long:"yes" doc:"name:value or name=value, as for produce -H: one space after the colon is dropped. May be repeated."`
 	Durability  string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
 }
 
@@ -123,9 +124,9 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 		p.defaults.key = append([]byte{}, *in.Key...)
 	}
 	for _, header := range in.Headers {
-		name, value, ok := strings.Cut(header, ":")
-		if !ok || strings.Contains(name, "=") { // type=order:placed was meant as the header type
-			return nil, badRequest(`"header": %.100q is not name:value`, header)
+		name, value, err := manage.ParseHeader(header)
+		if err != nil {
+			return nil, badRequest(`"header" %.100q: %v`, header, err)
 		}
 		if p.defaults.headers, err = withHeader(p.defaults.headers, name, []byte(value)); err != nil {
 			return nil, err

@@ -113,7 +113,7 @@ func TestBadInputIsNamedAndStoresNothing(t *testing.T) {
 			{"POST /v1/topics/t/messages?key=a&key=b", "", "BAD_REQUEST", "given twice"},
 			{"POST /v1/topics/t/messages?key=%zz", "", "BAD_REQUEST", "escape"},
 			{"POST /v1/topics/t/messages?priority=urgent", "", "BAD_REQUEST", "not one of critical"},
-			{"POST /v1/topics/t/messages?header=x", "", "BAD_REQUEST", "name:value"},
+			{"POST /v1/topics/t/messages?header=x", "", "BAD_REQUEST", "NAME:VALUE"},
 			{"POST /v1/topics/t/messages?partition=2", "", "UNKNOWN_PARTITION", "has 2 partitions"},
 			{"POST /v1/topics/a%20b/messages", "", "BAD_NAME", "a b"},
 			{"POST /v1/topics/t/messages?key=k", strings.Repeat("x", 2048), "TOO_LARGE", "key, headers and value"},

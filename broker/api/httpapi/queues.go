@@ -308,6 +308,7 @@ type queuedMessage struct {
 	Until     instant `json:"until,omitzero" doc:"The end of the lease, or the time of the next attempt."`
 	Holder    string  `json:"holder,omitzero"`
 	Error     string  `json:"error,omitzero" doc:"Of the last failed attempt, cut to 256 bytes. It is kept for 10,000 messages of each partition; the trace has it for all."`
+	errorSummary
 }
 
 type queuedMessageList struct {
@@ -358,7 +359,8 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 			return nil
 		}
 		m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: it.Partition, Offset: it.Offset, State: it.State.String(),
-			Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder, Error: it.LastError}}
+			Attempts: it.Attempts, Until: instant(it.At), Holder: it.Holder, Error: it.LastError,
+			errorSummary: summarizeError(it.LastError)}}
 		if r := it.Record; r != nil {
 			if m.content, err = a.holdContent(&r.Record); err != nil {
 				return err

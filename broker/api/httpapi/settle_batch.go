@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/lease"
 	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -88,7 +89,7 @@ func (s *settlement) item() (it protocol.SettleItem, err error) {
 	if err := s.check(verb); err != nil {
 		return it, err
 	}
-	it = protocol.SettleItem{Verb: verb, Millis: s.Visibility.millis(), Reason: string(jobwire.Prefix([]byte(s.Reason), protocol.MaxReason))}
+	it = protocol.SettleItem{Verb: verb, Millis: s.Visibility.millis(), Reason: display.ClipError(s.Reason, protocol.MaxReason)}
 	switch {
 	case s.Delay != nil:
 		it.Millis = s.Delay.millis()

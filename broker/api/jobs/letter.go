@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -69,6 +70,14 @@ func (d *Letter) Why() string {
 		return d.Reason
 	}
 	return d.Reason + ": " + d.Error
+}
+
+// Summary is Why with only the meaningful line of the error.
+func (d *Letter) Summary() string {
+	if line := display.ErrorLine(d.Error); line != "" {
+		return d.Reason + ": " + line
+	}
+	return d.Reason
 }
 
 // FailedIn names the queue or group that gave the letter up, for people.

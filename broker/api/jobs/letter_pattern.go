@@ -1,8 +1,10 @@
 package jobs
 
 import (
+	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 )
@@ -19,15 +21,18 @@ var (
 		"returns", "signal", "smtp", "sqlstate", "status", "statuscode"}
 	// These precede a code only together with the word "with".
 	beforeWith = []string{"failed", "rejected"}
+	// After these, also in the plural, a number such as 404 is no status.
+	beforeID = []string{"account", "after", "customer", "id", "invoice", "item", "job", "line", "message", "offset", "order",
+		"port", "product", "row", "task", "user"}
 )
 
 const maxCode = 5 // characters of a status code
 
-// Pattern returns Why without the parts that differ between messages, so that letters with the same cause can be
+// Pattern returns Summary without the parts that differ between messages, so that letters with the same cause can be
 // grouped. It puts a Placeholder for each email address and each word with a digit: "order 17 failed" becomes "order
 // <id> failed". Status codes and short names such as s3 stay, because they tell one cause from another.
 func (d *Letter) Pattern() string {
-	why := d.Why()
+	why := d.Summary()
 	// first is true for the first word. isCode says that the previous word was a code, or one such as "status" that
 	// precedes a code.
 	first, isCode := true, false
@@ -35,6 +40,7 @@ func (d *Letter) Pattern() string {
 	text := patternWord.ReplaceAllStringFunc(why[len(d.Reason):], func(w string) string {
 		// Three characters at the very start are taken for a status code, as in "503 Service Unavailable".
 		expectsCode := isCode || first && len(w) == 3
+		expectsCode = expectsCode || isHTTPFailure(w) && !slices.Contains(beforeID, strings.TrimSuffix(previous, "s"))
 		first = false
 		lower := strings.ToLower(w)
 		announcesCode := lower == "with" && (slices.Contains(beforeCode, previous) || slices.Contains(beforeWith, previous))
@@ -58,4 +64,14 @@ func (d *Letter) Pattern() string {
 		return name + Placeholder
 	})
 	return strings.ToValidUTF8(d.Reason+text, "\uFFFD")
+}
+
+// isHTTPFailure reports whether a word is a registered HTTP status of a failure. Errors announce these in too many ways
+// to list, and an ID that is taken for one only splits a group, whereas the opposite would join different causes.
+func isHTTPFailure(word string) bool {
+	if len(word) != 3 {
+		return false
+	}
+	status, err := strconv.Atoi(word)
+	return err == nil && status >= http.StatusBadRequest && http.StatusText(status) != ""
 }

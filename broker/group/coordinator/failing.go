@@ -33,7 +33,7 @@ func (k *Membership) Failing(m *protocol.GroupFailing) error {
 				continue
 			}
 			age := time.Duration(min(it.AgeMillis, uint64(now.UnixMilli()))) * time.Millisecond
-			text := display.Clip(strings.ToValidUTF8(it.Error, "\uFFFD"), protocol.MaxFailingError)
+			text := display.Clip(display.ErrorLine(strings.ToValidUTF8(it.Error, "\uFFFD")), protocol.MaxFailingError)
 			list = append(list, failure{grant, activity.FailingRecord{
 				Topic: it.Topic, Partition: it.Partition, Offset: it.Offset, Attempts: it.Attempts,
 				Since: now.Add(-age).Truncate(time.Second), Error: strings.Clone(text),

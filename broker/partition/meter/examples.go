@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -36,15 +37,14 @@ func (t *typicalError) add(it *protocol.Settled) {
 }
 
 // job returns the failed job that the diagnosis shows as an example, or nil if no failure had a reason. The error is
-// cut down to the worker's own text, without the broker's prefix and without any lines after the first.
+// cut down to the worker's own text, without the broker's prefix and without a stack.
 func (t *typicalError) job(partition uint32) *activity.Job {
 	if t.reason == "" {
 		return nil
 	}
 	text := strings.TrimPrefix(strings.TrimPrefix(t.reason, queue.ReasonMaxAttempts), queue.ReasonRejected)
 	text = strings.TrimPrefix(text, jobwire.NoResultPrefix)
-	text, _, _ = strings.Cut(text, "\n") // a stack may follow
-	return &activity.Job{Partition: partition, Offset: t.offset, Votes: t.votes, Error: activity.Quote(text)}
+	return &activity.Job{Partition: partition, Offset: t.offset, Votes: t.votes, Error: activity.Quote(display.ErrorLine(text))}
 }
 
 // slowestMemory is how long the slowest job remains the measure for others.

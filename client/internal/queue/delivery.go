@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -219,17 +220,8 @@ func (d *Delivery) failure(verb protocol.SettleVerb, sent bool, err error) error
 	return &SettleError{Topic: d.Topic, Partition: d.Partition, Offset: d.Offset, Verb: verb, Sent: sent, Err: err}
 }
 
-// clipReason truncates a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
-func clipReason(s string) string {
-	if len(s) <= protocol.MaxReason {
-		return s
-	}
-	n := protocol.MaxReason
-	for n > 0 && s[n]&0xC0 == 0x80 {
-		n--
-	}
-	return s[:n]
-}
+// clipReason shortens a reason to at most protocol.MaxReason bytes, and keeps its meaningful line.
+func clipReason(s string) string { return display.ClipError(s, protocol.MaxReason) }
 
 // copyRecord copies a record into the delivery, with one allocation.
 func (d *Delivery) copyRecord(r *protocol.Record) {

@@ -118,7 +118,7 @@ def raised(job: Job, error: BaseException) -> Outcome:
         log.warning("%s: delayed, without using an attempt: %s", label(job), refusal)
         reason = LIMIT_PREFIX + without_detail(refusal)  # the diagnosis looks for it
         return Outcome("snooze", reason=reason, delay=encode_duration(FULL_TOPIC_DELAY))
-    reason = cut(message_of(error), MAX_REASON) if chosen and error.__cause__ is None else describe(error)
+    reason = _cut_stack(message_of(error)) if chosen and error.__cause__ is None else describe(error)
     reason = vars(error).pop("_millrace_reason", reason)
     if isinstance(error, Snooze):
         return Outcome("snooze", reason=reason, delay=encode_duration(error.delay))
@@ -126,6 +126,15 @@ def raised(job: Job, error: BaseException) -> Outcome:
     if isinstance(error, Dead):
         return Outcome("dead", reason=reason)
     return Outcome("nack", reason=reason, delay=encode_duration(error.delay) if isinstance(error, RetryIn) else None)
+
+
+def _cut_stack(text: str) -> str:
+    """Shortens a handler's own reason. A traceback keeps its last frame and the exception, which is at its end."""
+    earlier, mark, last = text.rpartition('\n  File "')
+    if not mark or len(text.encode(errors="replace")) <= MAX_REASON:
+        return cut(text, MAX_REASON)
+    end = cut("\n  …" + mark + last, MAX_REASON * 3 // 4)
+    return cut(earlier, MAX_REASON - len(end.encode())) + end
 
 
 def describe(error: BaseException) -> str:

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
@@ -47,13 +48,13 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 			return errEnough
 		}
 		left--
-		facts, why := d.Facts(), d.Why()
+		facts, why := d.Facts(), d.Summary()
 		if d.FlowCancelled(ctx, s.View, flows) {
 			cancelled++
 			why = "(cancelled) " + why
 		}
 		if asText {
-			out.Add(facts.DeadLetter, facts.Origin, d.FailedIn(), facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, 70))
+			out.Add(facts.DeadLetter, facts.Origin, d.FailedIn(), facts.Attempts, ago(now, d.DiedAt()), verb.FirstLine(why, maxReasonShown))
 		} else {
 			row := []any{facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason,
 				facts.Error, facts.Redriven, facts.Group}
@@ -83,6 +84,9 @@ func lookAtDead(ctx context.Context, cl *client.Client, topic string, f *DeadFil
 	}
 	return f.apply(ctx, cl, view, topic)
 }
+
+// maxReasonShown is in characters. It leaves room for a message after the qualified name of an exception.
+const maxReasonShown = 120
 
 var errEnough = errors.New("enough")
 
@@ -144,7 +148,8 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 			for _, group := range g.Groups {
 				failedIn = append(failedIn, "group "+group)
 			}
-			row = []any{g.Count, verb.FirstLine(g.Name, 70), ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(failedIn, ", ")}
+			name := verb.FirstLine(display.ErrorLine(g.Name), maxReasonShown)
+			row = []any{g.Count, name, ago(now, g.First), ago(now, g.Last), g.Example.String(), strings.Join(failedIn, ", ")}
 		}
 		out.Add(row[:len(columns)]...)
 	}

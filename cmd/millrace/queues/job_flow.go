@@ -219,7 +219,7 @@ func (r *flowRow) detail() string {
 	s := r.Status
 	switch {
 	case r.FlowCancelled:
-		return "(cancelled) " + verb.FirstLine(s.Error, maxDetail)
+		return "(cancelled) " + verb.FirstLine(display.ErrorLine(s.Error), maxDetail)
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
 	case r.Also != nil:
@@ -233,7 +233,7 @@ func (r *flowRow) detail() string {
 	case s.State == protocol.StateAcked: // the error of an earlier attempt no longer matters
 		return verb.FirstLine(cmp.Or(s.Result, s.ResultError), maxDetail)
 	}
-	return verb.FirstLine(cmp.Or(s.Progress, s.Error, s.Holder), maxDetail)
+	return verb.FirstLine(cmp.Or(s.Progress, display.ErrorLine(s.Error), s.Holder), maxDetail)
 }
 
 // stateCounts is a list such as ": 160 ready, 37 acked", or empty.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -179,10 +180,10 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 	return strings.Join(parts, ", ")
 }
 
-// headLine is the first line of a reason; the rest, the stack of a panic for instance, is for JSON.
+// headLine is the meaningful line of a reason; the rest, the stack of a panic for instance, is for JSON.
 func headLine(text string) string {
-	line, _, more := strings.Cut(strings.TrimSpace(text), "\n")
-	if more {
+	line := display.ErrorLine(text)
+	if line != strings.TrimSpace(text) {
 		line += "…"
 	}
 	return line
