@@ -283,9 +283,9 @@ func TestFlowShowsADeadStepOnOneLineAndItsCancellation(t *testing.T) {
 			"bad": func(ctx context.Context, d *client.Delivery) error { return d.Dead(ctx, "KeyError: 7\nTraceback") },
 		}.start(t, b, "t", "q")
 		for _, job := range []string{"t/0@0", "t/0@1"} {
-			require.Regexp(t, `dead +1  rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
+			require.Regexp(t, `dead +1  rejected: KeyError: 7\n$`, must(t, b, "", "jobs", "flow", "q", job))
 			must(t, b, "", "jobs", "cancel", "q", job)
-			require.Regexp(t, `dead +1  \(cancelled\) rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
+			require.Regexp(t, `dead +1  \(cancelled\) rejected: KeyError: 7\n$`, must(t, b, "", "jobs", "flow", "q", job))
 			require.Regexp(t, `Traceback.*"flow_cancelled":true`, must(t, b, "", "jobs", "flow", "q", job, "-o", "json"))
 		}
 	})

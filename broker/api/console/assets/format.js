@@ -67,5 +67,6 @@ function distance(text) {
 
 export const address = m => `${m.topic}/${m.partition}@${m.offset}`;
 
-// parseAddress reads topic/partition@offset, or returns undefined.
-export const parseAddress = text => /^(?<topic>[^/]+)\/(?<partition>\d+)@(?<offset>\d+)$/.exec(text)?.groups;
+// parseAddress splits topic/partition@offset or topic/partition#ticket for a link, or returns undefined.
+export const parseAddress = text =>
+  /^(?<topic>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|#(?<ticket>\d+))$/.exec(text)?.groups;

@@ -44,6 +44,12 @@ export const headerColumn = view => ['Headers', m => {
 // headerColumns has that column, unless no message has a header.
 export const headerColumns = (view, messages) => (messages.some(m => ownHeaders(m).length > 0) ? [headerColumn(view)] : []);
 
+// keyColumn shows each message's key above its first headers, which leaves more of a row to its error and value.
+export function keyColumn(view) {
+  const [, headersOf] = headerColumn(view);
+  return ['Key', m => [h('div.line', {}, preview(m, 'key')), h('div.line', {}, headersOf(m))], 'keyed'];
+}
+
 export const headerField = view => field('Header', 'match', { value: view.query.match, placeholder: 'type=order.*' });
 
 // searchContinues is the text of an empty page that has a next one.

@@ -1,12 +1,9 @@
 // The key, value and headers of a message, as text, JSON or hex.
 import { withQuery } from './api.js';
-import { actions, badge, copyButton, facts, fill, h, link, mono, muted } from './dom.js';
+import { actions, badge, copyButton, facts, fill, h, link, muted } from './dom.js';
 import { bytes, parseAddress } from './format.js';
 
 const maxShownBytes = 256 << 10;
-
-// The broker adds these headers to a dead letter. The API also returns them as fields.
-const deadLetterHeader = /^x-(origin-(topic|partition|offset)|subscription(-generation)?|attempts|(first|last)-delivery|last-holder|dead-(reason|error|incomplete|at))$/;
 
 function bytesOf(object, name) {
   const base64 = object[`${name}_base64`];
@@ -18,16 +15,34 @@ const hex = data => Array.from(data, b => b.toString(16).padStart(2, '0')).join(
 
 // preview shows the start of a key or value. Bytes that are not UTF-8 are shown in hex.
 export function preview(object, name, limit = 200) {
-  if (typeof object[name] === 'string') return object[name] === '' ? muted('empty') : mono(object[name].slice(0, limit));
+  const shown = (text, isCut) => h(`span.mono.${name}`, { title: name === 'key' && object.key }, text, isCut && '…');
+  const text = object[name];
+  if (typeof text === 'string') return text === '' ? muted('empty') : shown(text.slice(0, limit), text.length > limit);
   const data = bytesOf(object, name);
-  if (data) return [badge('binary'), ' ', mono(hex(data.subarray(0, limit / 3)))];
+  const most = Math.floor(limit / 3);
+  if (data) return [badge('binary'), ' ', shown(hex(data.subarray(0, most)), data.length > most)];
   return muted(name === 'value' && object.value === null ? 'tombstone' : '–');
 }
 
 export const laneBadge = lane => lane && badge(lane, { critical: 'bad', high: 'warn' }[lane]);
 
-export const traceLink = (address, text = address) =>
-  (parseAddress(address) ? link(withQuery('/trace', parseAddress(address)), text) : text);
+// addressText shows an address or a ticket. In a narrow cell the topic is cut, and never the position.
+export function addressText(address) {
+  const at = address.indexOf('/');
+  return h('span.address', { title: address }, h('span', {}, address.slice(0, at)), address.slice(at));
+}
+
+export const traceLink = (address, text) =>
+  (parseAddress(address) ? link(withQuery('/trace', parseAddress(address)), text ?? addressText(address)) : text ?? address);
+
+// errorLine is the line that the broker has found meaningful in the error of a job or a dead letter.
+export const errorLine = m => m.error_summary ?? m.error;
+
+// outcomeCell shows an error or a result above the start of the message's value.
+export const outcomeCell = (m, outcome) =>
+  [outcome && h('div.outcome', {}, outcome), h('div.line', {}, laneBadge(m.lane), ' ', preview(m, 'value'))];
+
+export const errorText = m => m.error && h('span.mono.error', { title: m.error }, errorLine(m));
 
 function hexDump(data) {
   const lines = [];
@@ -83,7 +98,7 @@ export function valueViewer(m) {
   return [actions(buttons, muted(size)), output];
 }
 
-export const ownHeaders = m => m.headers?.filter(header => !m.dead_letter || !deadLetterHeader.test(header.name)) ?? [];
+export const ownHeaders = m => m.headers ?? [];
 
 // isReadable is false for a message that is damaged, gone, or shown only in part.
 export const isReadable = m => m.headers !== undefined && !m.truncated;

@@ -1,6 +1,7 @@
 // What several pages know about a queue and its jobs.
 import { path, withQuery } from './api.js';
 import { link } from './dom.js';
+import { addressText } from './message.js';
 
 export const unsettled = ({ counts, behind_transaction: held = 0 }) => counts.ready + counts.leased + counts.retrying + held;
 
@@ -24,7 +25,7 @@ export const jobName = job => `${job.topic}/${job.partition}${job.offset === und
 
 export const jobHref = (job, query) => withQuery('/job', { queue: job.queue, address: jobName(job), topic_id: job.topic_id, ...query });
 
-export const jobLink = job => link(jobHref(job), jobName(job));
+export const jobLink = job => link(jobHref(job), addressText(jobName(job)));
 
 // filterWarning is for actions that discard a backlog, whose counts leave out what a filter has not examined.
 export const filterWarning = match => (match ? ' Matches that its filter has not examined yet are discarded too.' : '');

@@ -146,7 +146,7 @@ func (b *browser) until(expression string, args ...string) json.RawMessage {
 	}
 	expression = fmt.Sprintf(expression, quoted...)
 	script := fmt.Sprintf(`new Promise((resolve, reject) => {
-		const find = (selector, text) => [...(document.querySelector('dialog[open]') ?? document).querySelectorAll(selector)]
+		const find = (selector, text) => [...([...document.querySelectorAll('dialog[open]')].at(-1) ?? document).querySelectorAll(selector)]
 			.find(e => e.checkVisibility() && e.textContent.includes(text));
 		const check = () => { const value = (%s); if (value) { observer.disconnect(); resolve(value instanceof Node || value); } };
 		const observer = new MutationObserver(check);
@@ -194,7 +194,7 @@ func (b *browser) seeNo(selector, text string) {
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
 	outcome := b.until(`(e => {
-		if (!e || e.disabled) return false;
+		if (!e || e.matches(':disabled, [aria-disabled]')) return false;
 		observer.disconnect();
 		const address = location.hash;
 		e.focus();

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -144,6 +145,67 @@ func fillShop(t testing.TB, c *client.Client) {
 	publish(t, c, messages...)
 
 	g, err := c.JoinGroup("billing", []string{"orders"})
+	require.NoError(t, err)
+	for batch, err := range g.Batches(t.Context()) {
+		require.NoError(t, err)
+		require.NoError(t, batch.CommitAt(t.Context(), batch.First()+1))
+		break
+	}
+}
+
+// The names in the data of fillBilling.
+const (
+	billingTopic = "acme.production.eu-central-1.billing.subscription-invoices.v2"
+	billingQueue = "invoice-renderer-and-payment-collector-production"
+	billingGroup = "data-warehouse-ingestion-billing-production-eu-central-1"
+	billingPage  = "/topics/" + billingTopic + "/queues/" + billingQueue
+)
+
+func uuid(i int) string {
+	return fmt.Sprintf("%08x-e29b-41d4-a716-446655440000", 0x550e8400+i*0x1010101)
+}
+
+// traceback is longer than a reason may be, as most are.
+func traceback(exception string) string {
+	const frame = "  File \"/srv/app/.venv/lib/python3.15/site-packages/billing/invoices.py\", line 212, in collect\n" +
+		"    response = self.gateway.charge(invoice.customer, invoice.total)\n"
+	return "Traceback (most recent call last):\n" + strings.Repeat(frame, 9) + exception + "\n"
+}
+
+func invoice(i int) client.Message {
+	return client.Message{Topic: billingTopic, Partition: client.Partition(uint32(i % 3)), Key: []byte(uuid(i)),
+		Headers: []client.Header{
+			{Name: "type", Value: []byte("invoice.payment_action_required")},
+			{Name: "traceparent", Value: []byte("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01")}},
+		Value: fmt.Appendf(nil, `{"invoice":"in_%d","customer":%q,"total":%d.90,"currency":"EUR"}`, 7100+i, uuid(i+50), 19+i)}
+}
+
+// fillBilling stores data in the shapes of production: long names, UUID keys, headers and Python tracebacks. Its queue
+// has 6 dead, 3 retrying, 3 acked and 3 ready jobs. There are also a delayed message, a schedule and a group.
+func fillBilling(t testing.TB, c *client.Client) {
+	ensureTopic(t, c, billingTopic, client.TopicPartitions(3))
+	for i := range 12 {
+		publish(t, c, invoice(i))
+	}
+	work(t, c, billingTopic, billingQueue, 12, func(d *client.Delivery) error {
+		switch d.Offset {
+		case 0:
+			return d.Dead(t.Context(), traceback("billing.errors.GatewayError: upstream said 404"))
+		case 1:
+			return d.Dead(t.Context(), traceback("billing.errors.GatewayError: upstream said 503"))
+		case 2:
+			return client.RetryIn(time.Hour, errors.New(traceback("KeyError: 'billing_address'")))
+		}
+		return nil
+	}, client.Holder("invoice-renderer-7d9f8b6c5d-x2kqp@ip-10-0-113-27.eu-central-1.compute.internal"))
+
+	delayed := invoice(15)
+	delayed.Delay = 5 * time.Hour
+	publish(t, c, invoice(12), invoice(13), invoice(14), delayed)
+	_, err := c.PutCron(t.Context(), client.Cron{Topic: billingTopic, Name: "monthly-invoice-run-for-enterprise-customers",
+		Expression: "30 2 1 * *", Zone: "America/Argentina/Buenos_Aires", Key: delayed.Key, Value: delayed.Value})
+	require.NoError(t, err)
+	g, err := c.JoinGroup(billingGroup, []string{billingTopic})
 	require.NoError(t, err)
 	for batch, err := range g.Batches(t.Context()) {
 		require.NoError(t, err)

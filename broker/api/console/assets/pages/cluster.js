@@ -10,10 +10,14 @@ const healthy = replica => ['leader', 'in-sync'].includes(replica.state) && !rep
 const troubled = p => !p.leader || !p.replicas.every(healthy);
 
 async function transfer(view, p) {
+  const others = p.replicas.filter(r => r.client !== p.leader);
+  if (!others.some(healthy)) return notify(`No other replica of ${p.topic}/${p.partition} is in sync.`, 'warn');
+  // A select starts with its first choice that is enabled.
+  const choices = others.map(r => [r.node, `${r.client} (${r.disk_full ? 'disk full' : r.state})`, !healthy(r)]);
   const done = await ask({
     title: `Transfer leadership of ${p.topic}/${p.partition}`, confirm: 'Transfer',
     body: [note(`${p.leader} stops leading this partition. Publishing pauses briefly; no message is lost.`),
-      field('New leader', 'to', { required: true, choices: p.replicas.filter(r => r.client !== p.leader).map(r => [r.node, `${r.client} (${r.state})`]) })],
+      field('New leader', 'to', { required: true, choices })],
     submit: ({ to }) => send('POST', '/cluster/transfer', { topic: p.topic, partition: p.partition, to }),
   });
   if (!done) return;

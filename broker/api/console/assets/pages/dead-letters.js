@@ -2,8 +2,8 @@
 import { getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, h, heading, link, mono, note, notify, stack, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
-import { headerColumns, headerField } from '../headers.js';
-import { content, preview, traceLink } from '../message.js';
+import { headerField, keyColumn } from '../headers.js';
+import { content, errorLine, errorText, outcomeCell, traceLink } from '../message.js';
 import { atLeast, omitted, orUnknown } from '../partial.js';
 import { Selection } from '../selection.js';
 import { holdsDeadLetters, unsettled } from '../queue.js';
@@ -55,10 +55,13 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, group, contains, match, ...filter() }), { kind: 'danger', denied }));
   const failedIn = ({ queues = [], groups = [] }) => [...queues.map(queueLink), ...groups.map(groupLink)].map((name, i) => [i > 0 && ', ', name]);
   const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
-    ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
-    ['Queue', failedIn], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
-  const letters = list => [['Message', d => traceLink(d.origin)], ['Queue', d => (d.group ? groupLink(d.group) : d.subscription && queueLink(d.subscription))], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
-    ['Key', d => preview(d, 'key', 40)], ...headerColumns(view, list), ['Error', d => [d.flow_cancelled && [badge('cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
+    ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), h('div.mono.outcome', { title: r.error }, errorLine(r) || 'none given')), 'wide'],
+    ['Queue', failedIn, 'brief.wrap'], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
+  const failure = d => [d.flow_cancelled && [badge('cancelled', 'warn'), ' '], errorText(d) || mono(d.reason)];
+  const origin = d => [traceLink(d.origin || d.dead_letter), ' ',
+    h('div.line', {}, d.group ? groupLink(d.group) : d.subscription && queueLink(d.subscription))];
+  const letters = [['Message and queue', origin, 'origin'], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
+    keyColumn(view), ['Error and value', d => outcomeCell(d, failure(d)), 'wide']];
   const deaths = () => view.get(path`/topics/${topic}/queues/${ownQueue}`, { partial: true })
     .then(q => ({ total: q.counts.dead, kept: q.dead_letter !== '-' }), () => undefined);
   // If the queue in the search has no letters, it may be mistyped, so this looks for queues that have some.
@@ -85,7 +88,7 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
       card(`${plural(list.total, searches ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
         table(reasons, list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), searches ? ' all matches' : ' all'))]),
     view.live(30, () => view.get(target, { queue, group, pattern, contains, match, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
-      const shown = table([selection.column(list), ...letters(list)], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
+      const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
         card(pattern ? 'Messages with the selected error' : 'Messages', [list.length > 0 && selection.bar(buttons(() => ({ letters: selection.ids }), ' selected')), shown],
           pattern && link(view.href({ pattern: undefined, after: undefined }), 'Show all'), view.pager(next));

@@ -1,9 +1,9 @@
 // The delayed messages of a topic.
-import { bound, path, send, withQuery } from '../api.js';
-import { actions, ask, button, card, h, link, note, notify, table } from '../dom.js';
+import { bound, path, send } from '../api.js';
+import { actions, ask, button, card, h, note, notify, table } from '../dom.js';
 import { bytes, count, duration, plural, relative, time } from '../format.js';
-import { headerColumns, headerField, searchContinues } from '../headers.js';
-import { content, laneBadge, preview } from '../message.js';
+import { headerField, keyColumn, searchContinues } from '../headers.js';
+import { content, outcomeCell, preview, traceLink } from '../message.js';
 import { atLeast, omitted, orUnknown } from '../partial.js';
 
 const spanName = seconds => (seconds === undefined ? 'later' : seconds === 0 ? 'due now' : `within ${duration(seconds)}`);
@@ -32,9 +32,9 @@ export function delayedList(view, topic, lacks) {
     view.refresh();
   };
   const denied = lacks('topic', 'write');
-  const columns = messages => [['Due', m => time(m.due)], ['', m => relative(m.due)],
-    ['Ticket', m => link(withQuery('/trace', { topic, partition: m.partition, ticket: m.ticket }), `${m.partition}#${m.ticket}`)],
-    ['Key', m => preview(m, 'key', 40)], ...headerColumns(view, messages), ['Value', m => [laneBadge(m.lane), ' ', m.messages > 1 && `first of ${count(m.messages)}: `, preview(m, 'value')], 'wide'],
+  const columns = [['Due', m => [relative(m.due), ' ', h('div.line.muted', {}, time(m.due))]],
+    ['Ticket', m => traceLink(`${topic}/${m.partition}#${m.ticket}`)], keyColumn(view),
+    ['Value', m => outcomeCell(m, m.messages > 1 && `first of ${count(m.messages)}: `), 'wide'],
     ['', m => actions(button('Deliver now', () => change(m, 'Deliver now', 'will be delivered now', 'POST', '/deliver'), { denied }),
       button('Cancel', () => change(m, 'Cancel the message', 'will never be delivered', 'DELETE'), { kind: 'danger', denied }))]];
   const { match, after } = view.query;
@@ -46,7 +46,7 @@ export function delayedList(view, topic, lacks) {
   const list = view.live(10, load, ({ totals, messages, next }) => [
     omitted(totals),
     totals.waiting > 0 && card(`${atLeast(totals.unavailable, count(totals.waiting))} waiting, ${bytes(totals.bytes)}`, dueAxis(totals.histogram), h('span', {}, 'Next due ', relative(totals.next_due))),
-    card('Delayed messages', table(columns(messages), messages, next ? searchContinues : orUnknown(totals, match ? 'No message matches.' : 'No message is waiting.'), detail), view.pager(next)),
+    card('Delayed messages', table(columns, messages, next ? searchContinues : orUnknown(totals, match ? 'No message matches.' : 'No message is waiting.'), detail), view.pager(next)),
   ]);
   return [view.filters('Search', headerField(view)), list];
 }

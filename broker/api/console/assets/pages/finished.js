@@ -1,8 +1,8 @@
 // The finished jobs of a queue, with their results.
 import { badge, card, field, h, link, mono, muted, table } from '../dom.js';
 import { address, bytes, relative, time } from '../format.js';
-import { headerColumns, headerField, searchContinues } from '../headers.js';
-import { content, preview, traceLink } from '../message.js';
+import { headerField, keyColumn, searchContinues } from '../headers.js';
+import { addressText, content, errorText, outcomeCell, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
 import { jobHref, stateTones } from '../queue.js';
 import { resendButton } from '../resend.js';
@@ -15,17 +15,16 @@ function outcome(job) {
   if (job.result_bytes) return muted(`a result of ${bytes(job.result_bytes)}`);
   if (job.result_error) return h('span.mono.error', {}, `no result: ${job.result_error}`);
   if (job.continued) return link(jobHref(job), 'continued in a flow');
-  return job.state !== 'acked' && job.error && h('span.mono.error', { title: job.error }, job.error);
+  return job.state !== 'acked' && errorText(job);
 }
 
-const columns = (view, jobs) => [
-  ['Job', j => link(jobHref(j), address(j))],
+const columns = view => [
+  ['Job', j => link(jobHref(j), addressText(address(j)))],
   ['State', j => (j.filtered ? badge('filtered') : badge(j.state, stateTones[j.state]))],
   ['Ended', j => h('span', { title: time(j.ended_at) }, relative(j.ended_at))],
   ['Attempts', j => j.attempts, 'number'],
-  ['Key', j => preview(j, 'key', 40)],
-  ...headerColumns(view, jobs),
-  ['Result or error', outcome, 'wide'],
+  keyColumn(view),
+  ['Result or error, and value', j => outcomeCell(j, outcome(j)), 'wide'],
 ];
 
 export function finishedList(view, target, lacks) {
@@ -38,7 +37,7 @@ export function finishedList(view, target, lacks) {
     view.live(after ? 0 : 10, load, ({ jobs: items, next, unavailable }) => {
       const jobs = items.map(({ status, ...message }) => ({ ...status, ...message }));
       const none = next ? searchContinues : orUnknown({ unavailable }, state || match || after ? 'No finished job matches.' : 'The topic holds no job that this queue has finished.');
-      return [omitted({ unavailable }), card('Finished jobs', table(columns(view, jobs), jobs, none, detail), view.pager(next))];
+      return [omitted({ unavailable }), card('Finished jobs', table(columns(view), jobs, none, detail), view.pager(next))];
     }),
   ];
 }

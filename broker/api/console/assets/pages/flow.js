@@ -2,7 +2,7 @@
 import { withQuery } from '../api.js';
 import { actions, badge, card, h, link, mono, muted, note, table } from '../dom.js';
 import { bytes, count, parseAddress, plural, time } from '../format.js';
-import { traceLink } from '../message.js';
+import { errorLine, traceLink } from '../message.js';
 import { jobHref, jobLink, jobName, jobQuery, queuePath, stateTones } from '../queue.js';
 
 const shownSteps = 200;
@@ -75,7 +75,7 @@ const excerpt = text => text && mono(text.length > shownText ? `${text.slice(0, 
 function outcome(job) {
   if (job.progress) return mono(job.progress);
   if (job.state === 'delayed') return muted(`Due ${time(job.next_attempt)}`);
-  if (job.state !== 'acked') return excerpt(job.error);
+  if (job.state !== 'acked') return excerpt(errorLine(job));
   if (job.result_bytes && !job.result) return muted(`Result of ${bytes(job.result_bytes)}`);
   return excerpt(job.result ?? job.result_error);
 }

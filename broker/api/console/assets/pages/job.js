@@ -1,7 +1,7 @@
 // One job: its status and its flow.
 import { path, send, withQuery } from '../api.js';
 import { ask, badge, button, card, empty, facts, field, fill, h, heading, link, mono, note, notify } from '../dom.js';
-import { bytes, count, plural, time } from '../format.js';
+import { bytes, count, parseAddress, plural, time } from '../format.js';
 import { traceLink, valueViewer } from '../message.js';
 import { jobLink, jobQuery, position, queuePath, stateTones } from '../queue.js';
 import { flowCard, flowLoader, isRunning } from './flow.js';
@@ -78,23 +78,18 @@ function liveJob(view, target, selector, lacks) {
   });
 }
 
-// parseJob reads an address or a ticket.
-const parseJob = text => /^(?<topic>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|#(?<ticket>\d+))$/.exec(text?.trim())?.groups ?? {};
-
 // jobLookup finds a job in the queue at target.
 export function jobLookup(view, topic, target, lacks) {
   const { id, address } = view.query;
-  const { topic: named, ...place } = parseJob(address);
   const form = view.filters('Find', field('Message, task or result ID', 'id', { value: id }), field('or address or ticket', 'address', { value: address, placeholder: `${topic}/0@17` }));
   if (!id === !address) return [form, card('', empty('Name a job either by its ID, or by its address or ticket.'))];
-  if (address && named !== topic) return [form, note(`Write an address as ${topic}/0@17, or a ticket as ${topic}/0#4.`, 'warn')];
-  return [form, liveJob(view, target, { id, ...place }, lacks)];
+  return [form, liveJob(view, target, { id, address }, lacks)];
 }
 
 // jobPage is where the links of a flow lead.
 export async function jobPage(view) {
   const { queue, address, topic_id } = view.query;
-  const { topic, ...place } = parseJob(address);
+  const { topic, ...place } = parseAddress(address) ?? {};
   if (!topic || !queue) return note('This page needs a queue, and the address or ticket of a job.', 'bad');
   const target = queuePath({ topic, queue });
   const lacks = await view.rights({ topic, group: queue });

@@ -1,9 +1,9 @@
 // The unsettled messages of a queue, and the actions on them.
 import { boundAt, send } from '../api.js';
-import { ask, badge, button, card, field, h, mono, muted, note, notify, table } from '../dom.js';
+import { ask, badge, button, card, field, h, mono, note, notify, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
-import { headerColumns, headerField, searchContinues } from '../headers.js';
-import { content, laneBadge, preview, traceLink } from '../message.js';
+import { headerField, keyColumn, searchContinues } from '../headers.js';
+import { content, errorText, outcomeCell, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
 import { filterWarning, stateTones } from '../queue.js';
 import { resendButton } from '../resend.js';
@@ -61,17 +61,15 @@ async function purgeAll(view, target) {
 }
 
 // status is a job's state, with the time of its next attempt or the worker that holds it.
-const status = m => [badge(m.state, stateTones[m.state]), ' ', muted(m.state === 'retrying' ? relative(m.until) : m.holder)];
-
-const lastError = m => m.error && h('div.mono.error', { title: m.error }, m.error);
+const status = m => [badge(m.state, stateTones[m.state]), ' ',
+  h('div.line.muted', { title: m.holder }, m.state === 'retrying' ? relative(m.until) : m.holder)];
 
 const columns = (view, messages) => [
   ['Job', m => traceLink(address(m))],
   ['State', status, 'brief'],
   ...(messages.some(m => m.attempts) ? [['Attempts', m => m.attempts, 'number']] : []),
-  ['Key', m => preview(m, 'key', 40)],
-  ...headerColumns(view, messages),
-  [messages.some(m => m.error) ? 'Value and last error' : 'Value', m => [laneBadge(m.lane), ' ', preview(m, 'value'), lastError(m)], 'wide'],
+  keyColumn(view),
+  [messages.some(m => m.error) ? 'Last error and value' : 'Value', m => outcomeCell(m, errorText(m)), 'wide'],
 ];
 
 export function jobList(view, target, lacks) {

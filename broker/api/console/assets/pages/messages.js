@@ -154,12 +154,12 @@ export function messageList(view, topic, lacks) {
 export async function publishMessage(view, topic) {
   const ack = await ask({
     title: `Publish to ${topic}`, confirm: 'Publish',
-    body: [field('Key', 'key'), field('Value', 'value', { multiline: true }), field('Headers', 'headers', { multiline: true, placeholder: 'name:value, one on each line' }),
+    body: [field('Key', 'key'), field('Value', 'value', { multiline: true }), field('Headers', 'headers', { multiline: true, placeholder: 'name: value or name=value, one on each line' }),
       field('Priority', 'priority', { value: 'normal', choices: ['critical', 'high', 'normal', 'low', 'background'] }),
       field('Delay', 'delay', { placeholder: 'none; for example 5m' })],
     submit: ({ value, headers, ...query }) => publish(topic, { ...query, header: headers.split(/\r?\n/) }, value),
   });
   if (!ack) return;
-  notify(ack.ticket ? `Scheduled in partition ${ack.partition} with ticket ${ack.ticket}.` : `Published as ${address({ topic, ...ack })}.`);
+  notify(ack.ticket ? `Scheduled with ticket ${topic}/${ack.partition}#${ack.ticket}.` : `Published as ${address({ topic, ...ack })}.`);
   view.refresh();
 }
