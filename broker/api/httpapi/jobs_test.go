@@ -234,7 +234,10 @@ func TestAHeaderInTheQueryIsReadAsOnTheCommandLine(t *testing.T) {
 	run(t, func(_ *testing.T, a *api) {
 		a.topic("t", 1)
 		a.ok("POST /v1/topics/t/messages?header=type:%20paid&header=type=paid&header=url=https://a", "v")
-		a.ok("GET /v1/topics/t/messages").has("headers.*.name", "type type url").has("headers.*.value", "paid paid https://a")
+		a.receiveAll(1, "dead")
+		testenv.Sleep(time.Second)
+		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.0.headers.*.name", "type type url").
+			has("dead_letters.0.headers.*.value", "paid paid https://a")
 	})
 }
 

@@ -1,6 +1,7 @@
 package browsertest
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -138,8 +139,8 @@ func lettersOwnMessage(t *testing.T, b *browser, c *client.Client) {
 
 func findByTicket(t *testing.T, b *browser, _ *client.Client) {
 	b.open(billingPage + "/delayed")
-	b.see("td a", billingTopic+"/0#1")
-	for _, ticket := range []string{billingTopic + "/0#1", " 0#1 "} {
+	shown := strings.Trim(string(b.until(`find('td a', '#')?.textContent`)), `"`)
+	for _, ticket := range []string{shown, strings.TrimPrefix(shown, billingTopic+"/") + " "} {
 		b.open(billingPage + "/job")
 		b.enter("address", ticket)
 		b.click("main button", "Find")

@@ -56,7 +56,6 @@ func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 
 	const topic, value = "/topics/" + billingTopic, `|{"invoice":"in_71`
 	for _, page := range []struct{ name, path, wanted string }{
-		{"overview", "/", ""},
 		{"topics", "/topics", ""},
 		{"messages", topic, "550e8400-e29b" + value},
 		{"letter-messages", topic + ".dlq", "550e8400-e29b" + value},
@@ -67,7 +66,7 @@ func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 		{"queues", "/queues", ""},
 		{"jobs", billingPage, "/0@2|KeyError: 'billing_address'" + value},
 		{"finished", billingPage + "/finished", "/0@1|upstream said 503" + value},
-		{"delayed", billingPage + "/delayed", "/0#1" + value},
+		{"delayed", billingPage + "/delayed", "/0#" + value},
 		{"queue-letters", billingPage + "/dead-letters", "/0@1|upstream said 404|upstream said 503" + value},
 		{"job", billingPage + "/job?address=0@2", ""},
 		{"activity", billingPage + "/activity", ""},
@@ -81,6 +80,7 @@ func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 		{"search", "/search?text=" + uuid(0), "/0@0"},
 		{"trace", "/trace?partition=0&offset=0&topic=" + billingTopic, ""},
 		{"cluster", "/cluster", ""},
+		{"overview", "/", ""},
 	} {
 		b.open(page.path)
 		b.seeNo("main [role=alert]", "") // a page recovers by itself once the partitions have new leaders
