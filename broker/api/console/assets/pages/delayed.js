@@ -32,7 +32,7 @@ export function delayedList(view, topic, lacks) {
     view.refresh();
   };
   const denied = lacks('topic', 'write');
-  const columns = [['Due', m => [relative(m.due), ' ', h('div.line.muted', {}, time(m.due))]],
+  const columns = [['Due', m => [relative(m.due), ' ', h('div.muted', {}, time(m.due))], 'brief.wrap'],
     ['Ticket', m => traceLink(`${topic}/${m.partition}#${m.ticket}`)], keyColumn(view),
     ['Value', m => outcomeCell(m, m.messages > 1 && `first of ${count(m.messages)}: `), 'wide'],
     ['', m => actions(button('Deliver now', () => change(m, 'Deliver now', 'will be delivered now', 'POST', '/deliver'), { denied }),

@@ -88,7 +88,7 @@ export async function schedulesPage(view) {
       button('Edit', change(s, () => edit(view, targetOf(s))), { denied: deniedMessage }),
       button('Run now', () => runNow(s), { denied: deniedMessage }));
   };
-  const columns = [['Schedule', s => s.name], ['Topic', s => link(path`/topics/${s.topic}`, s.topic)], ['When', s => [mono(s.cron), ' ', !s.cron.startsWith('@every') && muted(s.zone)], 'wide'],
+  const columns = [['Schedule', s => s.name, 'brief.wrap'], ['Topic', s => link(path`/topics/${s.topic}`, s.topic), 'brief'], ['When', s => [mono(s.cron), ' ', !s.cron.startsWith('@every') && muted(s.zone)], 'wide'],
     ['State', s => (s.paused ? badge('paused', 'warn') : s.problem ? badge('blocked', 'bad') : badge('active', 'good'))],
     ['Next run', s => moment(s.next_times[0])], ['Last run', s => moment(s.last)], ['Runs', s => count(s.fired), 'number'], ['', buttons]];
   return [
