@@ -72,6 +72,15 @@ func (c Codec[T]) Decode(rec *Record) (T, error) {
 	return value, nil
 }
 
+// decodeForHandler is Decode with a short error. A dead letter has the address already, and lists cut its reason.
+func (c Codec[T]) decodeForHandler(rec *Record) (T, error) {
+	value, err := c.decodeValue(rec.Value)
+	if err != nil {
+		return value, fmt.Errorf("cannot decode: %w", err)
+	}
+	return value, nil
+}
+
 func (c Codec[T]) decodeValue(b []byte) (value T, err error) {
 	defer func() { // one message must not stop every reader of its topic
 		if cause := recover(); cause != nil {
@@ -120,7 +129,7 @@ func (c Codec[T]) Handler(handle func(ctx context.Context, d *Delivery, value T)
 		return nil // for Work to refuse
 	}
 	return func(ctx context.Context, d *Delivery) error {
-		value, err := c.Decode(&d.Record)
+		value, err := c.decodeForHandler(&d.Record)
 		if err != nil {
 			return Dead(err)
 		}
@@ -138,7 +147,7 @@ func (c Codec[T]) SetHandler(handle func(ctx context.Context, set []*Delivery, v
 		values := make([]T, 0, len(set))
 		var letters sync.WaitGroup
 		for _, d := range set {
-			value, err := c.Decode(&d.Record)
+			value, err := c.decodeForHandler(&d.Record)
 			if err != nil {
 				letters.Go(func() {
 					_ = d.Dead(ctx, err.Error()) // a settlement that fails becomes the job's result
@@ -164,7 +173,7 @@ func (c Codec[T]) GroupHandler(handle func(ctx context.Context, records []*Recor
 	return func(ctx context.Context, records []*Record) error {
 		values := make([]T, len(records))
 		for i, rec := range records {
-			value, err := c.Decode(rec)
+			value, err := c.decodeForHandler(rec)
 			if err != nil {
 				return Dead(err) // Work halves the call until this record stands alone
 			}

@@ -111,7 +111,7 @@ func TestTypedHandlersMakeDeadLettersOfUndecodableValues(t *testing.T) {
 			letters := 0
 			for rec, err := range k.c.Read(within(t), "t.dlq", client.Until(protocol.End)) {
 				require.NoError(t, err)
-				require.Contains(t, string(rec.Headers), "cannot decode t/0@")
+				require.Contains(t, string(rec.Headers), "cannot decode: ")
 				letters++
 			}
 			require.Equal(t, 4, letters)

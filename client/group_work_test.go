@@ -639,3 +639,20 @@ func TestGroupStartsWhereItsAssignedHookSays(t *testing.T) {
 		})
 	}
 }
+
+func TestGroupWorkReportsNoFailureIfTheStopEndsItsHandler(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, log := loggedClient(t, 1)
+		share(t, c, 1, 1)
+		running, stop := context.WithCancel(t.Context())
+		require.NoError(t, joinGroup(t, c).Work(running, func(context.Context, []*client.Record) error {
+			stop()
+			return running.Err()
+		}))
+		require.NotContains(t, log.String(), "holds up")
+
+		next := startGroupWork(t, joinGroup(t, c), acceptRecords)
+		testenv.Sleep(10 * time.Second)
+		next.requireHandled(t, 1)
+	})
+}

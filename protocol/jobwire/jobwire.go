@@ -40,7 +40,7 @@ type Report struct {
 type Item struct {
 	State protocol.MessageState `wire:"means=message state"` // before the request; dead = it waits for its dead letter; any = it is not in the queue
 	Done  bool                  // the request changed it; MESSAGE_INSPECT: the queue remembers dead jobs, which may be cancelled
-	Error string                // MESSAGE_INSPECT: the first 256 bytes of the reason of its last failed attempt; or that its transaction was aborted
+	Error string                // MESSAGE_INSPECT: up to 256 bytes of the reason of its last failed attempt; or that its transaction was aborted
 }
 
 // ReasonAborted is the Error of an Item with StateAny whose offset has a message of an aborted transaction.

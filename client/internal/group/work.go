@@ -60,6 +60,7 @@ type worker struct {
 	m       *Member
 	handler Handler
 	base    context.Context // parent of the handlers' contexts
+	running context.Context // ends at the stop
 
 	size       callSize
 	shared     pacer         // of the calls of claims without trouble
@@ -95,7 +96,8 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, en
 	defer drain.Stop()
 	defer context.AfterFunc(ctx, func() { drain.Reset(drainTimeout) })()
 
-	w := &worker{m: m, handler: handler, size: callSize{limit: firstCallRecords}, shared: newPacer(), retries: newPacer()}
+	w := &worker{m: m, handler: handler, running: ctx, shared: newPacer(), retries: newPacer()}
+	w.size.limit = firstCallRecords
 	w.base = context.WithValue(base, callKey{}, Call{Group: cfg.Group})
 	defer w.endCall() // also if the handler ends the goroutine
 	for ctx.Err() == nil {
@@ -306,6 +308,8 @@ func (w *worker) run(ctx context.Context, first wire.Record) {
 	case err == nil:
 		w.size.adapt(len(records), time.Duration(m.now()-began), m.cfg.Hold)
 		w.succeed()
+	case w.running.Err() != nil && errors.Is(err, w.running.Err()) && ctx.Err() == nil:
+		// The handler has used the context of Work, and the stop is no fault of the records.
 	case ctx.Err() == nil:
 		w.fail(ctx, &first, err)
 	case errors.Is(context.Cause(ctx), errDrainOver):
