@@ -2,7 +2,6 @@ package client_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"slices"
@@ -56,7 +55,7 @@ func exampleOrders() (c *client.Client, stop func()) {
 	}
 }
 
-func ExampleGroup_Batches() {
+func ExampleGroup_Work() {
 	c, stop := exampleOrders()
 	defer stop()
 	g, err := c.JoinGroup("billing", []string{"orders"})
@@ -66,32 +65,20 @@ func ExampleGroup_Batches() {
 
 	ctx, cancel := context.WithCancel(context.Background()) // signal.NotifyContext in a program
 	defer cancel()
-	for batch, err := range g.Batches(ctx) {
-		if errors.Is(err, context.Canceled) {
-			break // what the loop finished is committed when it ends
-		}
-		if err != nil {
-			log.Fatal(err)
-		}
-		for rec := range batch.Records() {
-			if ctx.Err() != nil {
-				break // this record and the rest of the batch stay uncommitted
-			}
+	err = g.Work(ctx, func(_ context.Context, records []*client.Record) error {
+		for _, rec := range records {
 			fmt.Printf("%d %s\n", rec.Offset, rec.Value)
 			if string(rec.Value) == "bread" {
 				cancel() // enough for an example
 			}
 		}
-	}
-
-	at, err := c.Committed(context.Background(), "billing", "orders")
+		return nil // commits the records
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("committed", at[0].Committed)
 	// Output:
 	// 0 tea
 	// 1 milk
 	// 2 bread
-	// committed 3
 }
