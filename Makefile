@@ -234,7 +234,7 @@ outbox-bench: ## Measure the outbox relay with ROWS rows (default 1000000), and 
 sets-bench: ## Compare handlers of one job and of 500 that insert JOBS jobs into PostgreSQL (default 200000)
 	cd examples/outbox && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestSetsBeside' . -jobs $(or $(JOBS),200000)
 
-examples-test: ## Test the tracing module and the example module (the outbox needs PostgreSQL)
+examples-test: ## Test the tracing module and the example modules (they need PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
 
 deploy-test: ## Run clusters as the Helm chart, Compose file and systemd drop-in specify (needs root and .ci/tools soak)
@@ -364,7 +364,7 @@ tools: ## Install the programs that some tests need: promtool, PostgreSQL, tshar
 fmt: ## Fail when a file is not gofmt-clean
 	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
-EXAMPLES := client/tracing examples/outbox
+EXAMPLES := client/tracing examples/metering examples/outbox
 MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release broker/cluster/prooftest broker/api/httpapi/conformance broker/api/console/browsertest
 
 # The compiler and the analyzers spend less time on garbage collection.
