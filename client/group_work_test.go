@@ -656,3 +656,27 @@ func TestGroupWorkReportsNoFailureIfTheStopEndsItsHandler(t *testing.T) {
 		next.requireHandled(t, 1)
 	})
 }
+
+func TestGroupWorkWithoutStoredOffsetsMakesNoEmptyCall(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		share(t, c, 1, 1)
+		w := startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+			return client.Dead(errors.New("bad"))
+		})
+		testenv.Sleep(10 * time.Second)
+		require.Equal(t, []uint64{1}, committedOffsets(t, c))
+		require.Equal(t, []int{1}, w.takeCalls())
+	})
+}
+
+func TestGroupWorkEndsWhenItsClientIsClosed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		w := startGroupWork(t, joinGroup(t, c), acceptRecords)
+		testenv.Sleep(10 * time.Second)
+		require.NoError(t, c.Close())
+		testenv.Sleep(time.Second)
+		require.ErrorIs(t, w.stop(), client.ErrClosed)
+	})
+}

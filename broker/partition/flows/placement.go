@@ -120,12 +120,12 @@ func (s *stepSource) escapesKeyRate(m *txn.Request, e *flow.Ending) bool {
 
 // hasKeylessStep reports whether verified frames have a message without a key.
 func hasKeylessStep(frames []byte) (found bool) {
-	_ = logread.EachFrame(frames, func(f protocol.Frame) error { // the function returns no error
+	_ = logread.EachFrame(frames, func(f protocol.Frame) error {
 		for it := protocol.Records(f); !found && it.Next(); {
 			found = it.Record.Key == nil
 		}
 		return nil
-	})
+	}) // the function returns no error
 	return found
 }
 
