@@ -55,8 +55,8 @@ func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
 	for _, it := range items {
 		if it.Status == protocol.OK {
 			start := starts[it.Partition]
-			done = append(done, Rewound{Partition: it.Partition, From: it.Start, Messages: it.Records, Waiting: it.Dirty,
-				Truncated: start > 0 && it.Start <= start})
+			done = append(done, Rewound{Partition: it.Partition, From: it.Start, Messages: it.Records,
+				Waiting: it.Dirty, Truncated: start > 0 && it.Start <= start})
 		}
 	}
 	return done, rewindFailure("the rewind", r.Topic, r.Queue, rpc.FailedItems(items))

@@ -90,11 +90,15 @@ type CleanupItem struct {
 	State     CleanupState `wire:"means=cleanup state"`
 	Start     uint64       // first retained offset; for a trim, in the log or its archive; for a rewind, the first one that is replayed
 	Bytes     uint64       // of retained log
-	Dirty     uint64       // bytes of sealed segments that were never compacted; for a rewind, the ready and retrying jobs, which start over
-	Sealed    uint64       // bytes of sealed segments
-	Runs      uint32       // compactions finished since the broker started; for a trim, 1 if records is exact, and 0 if it is an upper bound
-	Records   uint64       // removed by the last one; for a trim, the messages removed from the log and its archive; for a purge, the messages settled; for a rewind, at most how many settled ones it replays
-	Freed     uint64       // bytes
+	// bytes of sealed segments that were never compacted; for a rewind, the ready and retrying jobs, which start over
+	Dirty  uint64
+	Sealed uint64 // bytes of sealed segments
+	// compactions finished since the broker started; for a trim, 1 if records is exact, and 0 if it is an upper bound
+	Runs uint32
+	// removed by the last one; for a trim, the messages removed from the log and its archive; for a purge, the
+	// messages settled; for a rewind, at most how many settled ones it replays
+	Records uint64
+	Freed   uint64 // bytes
 }
 
 // TrimIsExact reports whether the Records of a trim are its messages, and not only an upper bound.

@@ -102,7 +102,9 @@ type GroupOwnership struct {
 	Moving    bool
 	Committed uint64 `wire:"means=page"` // 2^64 − 1 (NoStop) = never
 	End       uint64 // visible end
-	Lag       uint64 // offsets from the committed or first retained one to the end, except aborted ones; 2^64 − 1 (LagUnreadable) = the partition cannot be read
+	// offsets from the committed or first retained one to the end, except aborted ones; 2^64 − 1 (LagUnreadable) = the
+	// partition cannot be read
+	Lag       uint64
 	LagMillis uint64 `wire:"means=page"` // from the append of the committed position to that of the newest record; 2^64 − 1 (LagUnknownMillis) = unknown
 }
 

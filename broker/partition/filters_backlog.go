@@ -158,7 +158,7 @@ func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Pu
 	if err != nil {
 		return Purged{}, err
 	}
-	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(0)), preview: preview}
+	b := backlogFilter{opened: p.openQueue(ctx, named(name), toChange(p.unfinishedEnd(name))), preview: preview}
 	b.end = min(p.tracker.Stable().Offset, limit.Offset)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
@@ -169,6 +169,16 @@ func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Pu
 		log.RequestSync()
 	}
 	return b.done, err
+}
+
+// unfinishedEnd returns the offset up to which a queue's replay lets jobs in without comparing them with its filter.
+func (p *Core) unfinishedEnd(name string) uint64 {
+	st := p.lockState()
+	defer st.Unlock()
+	if q := p.openQueue(context.Background(), named(name), asItIs).in(st); q != nil {
+		return q.rewinds.unfinishedEnd()
+	}
+	return 0
 }
 
 // step compares the next part of the queue's waiting jobs with its filter, and ends those that do not match, or only
@@ -231,6 +241,10 @@ func (b *backlogFilter) plan(ctx context.Context) (*filters.BacklogStep, error) 
 			Detail: fmt.Sprintf("queue %s of %s has no filter", q.spec.Name, topic)}
 	}
 	q.extend(b.end)
+	if rewoundMeanwhile := q.machine.End() < min(b.end, q.rewinds.unfinishedEnd()); rewoundMeanwhile {
+		return nil, &protocol.Error{Code: protocol.Throttled, Hint: "try again",
+			Detail: fmt.Sprintf("the replay of queue %s of %s is behind its waiting jobs", q.spec.Name, topic)}
+	}
 	b.end = min(b.end, q.machine.End()) // the scanner examines the later ones
 	if b.next = q.firstUnsettled(b.next, b.end); b.next >= b.end {
 		return nil, nil

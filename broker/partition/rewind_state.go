@@ -70,6 +70,21 @@ func (w *rewinds) unfinishedEnd() uint64 {
 	return w.unfinished[len(w.unfinished)-1].End
 }
 
+// unreachedJobs counts the jobs that were waiting before a rewind, and that the queue has not taken again because its
+// filter is behind. It is an upper bound during the backfill, when every offset before the replayed range counts.
+func (q *queueState) unreachedJobs() uint64 {
+	if !q.filter.Active() {
+		return 0
+	}
+	w := &q.rewinds
+	first := max(q.machine.End(), q.part.partLog.Start())
+	jobs := w.replayed - min(w.replayed, first)
+	for _, r := range w.unfinishedFrom(first) {
+		jobs += r.End - max(r.Base, first)
+	}
+	return jobs
+}
+
 // passUnfinished changes a FILTER record of a replay so that it lets in the jobs that were waiting before the rewind.
 // They may have entered under another filter, and have never finished. Dying jobs have, and are owed their letters.
 func (w *rewinds) passUnfinished(r *protocol.FilterRecord) {

@@ -57,20 +57,13 @@ func TestACheckpointDuringTheBackfillOfARewindKeepsAWaitingLetter(t *testing.T) 
 		p := openPartition(t)
 		publishKeys(t, p, backfillStepBytes/2, "k", "l")
 		createQueue(t, p)
-		finishBackfill := func() {
-			for more := true; more; {
-				var err error
-				more, err = p.stepBackfill()
-				require.NoError(t, err)
-			}
-		}
 		withQueue := func(use func(*queueState)) {
 			q, err := p.openQueue(t.Context(), named("q"), asItIs).lock(p.openState)
 			require.NoError(t, err)
 			use(q)
 			q.state.Unlock()
 		}
-		finishBackfill()
+		completeBackfills(t, p)
 		dying := queue.Dying{Attempts: 1, Reason: "rejected: bad", Holder: "worker", FirstDelivery: 5, LastDelivery: 5, Mark: 7}
 		withQueue(func(q *queueState) { q.machine.ResumeDying(dying, 1) })
 		_, err := p.Rewind(t.Context(), "q", protocol.At(1), false, 0)
@@ -79,7 +72,76 @@ func TestACheckpointDuringTheBackfillOfARewindKeepsAWaitingLetter(t *testing.T) 
 
 		require.NoError(t, p.Checkpoints().Save(true))
 		require.NoError(t, p.Inspect().Rebuild())
-		finishBackfill()
+		completeBackfills(t, p)
 		withQueue(func(q *queueState) { require.Equal(t, []queue.Dying{dying}, q.machine.Dying(2, nil)) })
+	})
+}
+
+// backlogKeepingTopic leaves the waiting jobs in a queue whose filter changes.
+type backlogKeepingTopic struct{ Topic }
+
+func (backlogKeepingTopic) KeepsBacklog(uint32) bool { return true }
+
+// rewindPastFilter returns a partition whose queue q has 8 waiting jobs that do not match its filter, and has just been
+// rewound to the second. The filter needs several steps for them.
+func rewindPastFilter(t *testing.T) *Core {
+	p := openPartition(t)
+	p.topic = backlogKeepingTopic{p.topic}
+	createQueue(t, p)
+	publishKeys(t, p, backfillStepBytes/2, "a", "b", "c", "d", "e", "f", "g", "h")
+	p.QueueInfo(1, map[uint64]int{}) // the queue takes the messages
+	change := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: 1,
+		Spec: protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter, Match: "type=a"}}
+	_, err := p.ApplySubscription(&change)
+	require.NoError(t, err)
+	done, err := p.Rewind(t.Context(), "q", protocol.At(1), false, 0)
+	require.NoError(t, err)
+	require.EqualValues(t, 8, done.Waiting)
+	synctest.Wait()
+	return p
+}
+
+func completeBackfills(t *testing.T, p *Core) {
+	for more := true; more; {
+		var err error
+		more, err = p.stepBackfill()
+		require.NoError(t, err)
+	}
+}
+
+func TestFilteringTheBacklogCoversTheJobsThatAReplayHasNotReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := rewindPastFilter(t)
+		completeBackfills(t, p)
+		done, err := p.FilterBacklog(t.Context(), "q", false)
+		require.NoError(t, err)
+		require.EqualValues(t, 8, done.Messages)
+	})
+}
+
+func TestFilteringTheBacklogFailsIfARewindOvertakesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := rewindPastFilter(t)
+		completeBackfills(t, p)
+		b := backlogFilter{opened: p.openQueue(t.Context(), named("q"), asItIs), end: 8}
+		_, err := b.step(t.Context())
+		require.ErrorIs(t, err, protocol.Throttled)
+	})
+}
+
+func TestCountsIncludeTheJobsThatAReplayHasNotReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := rewindPastFilter(t)
+		requireReady := func() {
+			info, _ := p.QueueInfo(1, map[uint64]int{})
+			require.EqualValues(t, 8, info.Counts.Ready)
+			require.Zero(t, info.Counts.Filtered())
+		}
+		requireReady()
+		completeBackfills(t, p)
+		second, err := p.Rewind(t.Context(), "q", protocol.Start, true, 0)
+		require.NoError(t, err)
+		require.EqualValues(t, 8, second.Waiting)
+		requireReady()
 	})
 }

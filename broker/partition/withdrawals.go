@@ -12,9 +12,12 @@ import (
 
 // reportedCounts returns the queue's counts for users. The state machine settles filtered and skipped messages as if
 // they were acked, but no worker has handled them. A skipped one was never a job of this queue, so it does not count
-// as accepted either.
+// as accepted either. The jobs that a replay has yet to take again count as ready, because a change can remove them.
 func (q *queueState) reportedCounts() protocol.QueueCounts {
 	c, skipped := q.counts(), q.machine.Withdrawals().Skipped
+	unreached := q.unreachedJobs()
+	c.Ready += unreached
+	c.Accepted += unreached
 	c.Accepted -= skipped
 	c.Acked -= min(c.Acked, skipped+q.filter.Filtered())
 	return c

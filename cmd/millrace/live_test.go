@@ -362,7 +362,8 @@ func TestRemovingATopicAsksForItsName(t *testing.T) {
 			require.Contains(t, got.stderr, "Type t to continue: \nmillrace: "+why+"; nothing was done")
 			require.Contains(t, got.stderr, "1 partition and at most 1 record (")
 		}
-		require.Contains(t, must(t, b, "", "topics", "rm", "t", "--dry-run"), "would remove t: 1 partition, at most 1 record,")
+		require.Contains(t, must(t, b, "", "topics", "rm", "t", "--dry-run"),
+			"would remove t: 1 partition, at most 1 record,")
 		require.Equal(t, "a\n", must(t, b, "", "consume", "t"))
 		must(t, b, "t\n", "topics", "rm", "t")
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "consume", "t").code)

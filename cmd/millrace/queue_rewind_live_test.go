@@ -19,7 +19,8 @@ func TestQueuesRewindPreviewsAndAsksFirst(t *testing.T) {
 		must(t, b, "a\nb\n", "produce", "t", "--partition", "0")
 		must(t, b, "c\n", "produce", "t", "--partition", "1")
 		must(t, b, "", "consume", "t", "--queue", "q", "-n", "3")
-		require.Equal(t, "would replay at most 3 finished messages in the queue q of t\n  t/0: 2 from offset 0\n  t/1: 1 from offset 0\n",
+		require.Equal(t, "would replay at most 3 finished messages in the queue q of t\n"+
+			"  t/0: 2 from offset 0\n  t/1: 1 from offset 0\n",
 			must(t, b, "", "queues", "rewind", "t", "q", "--to", "-1h", "--dry-run"))
 		require.Contains(t, talk(b, "", "queues", "rewind", "t", "q", "--to", "start").stderr, "nothing was done")
 		require.Contains(t, talk(b, "", "queues", "rewind", "t", "q", "--to", "2", "--yes").stderr, "OFFSET_OUT_OF_RANGE")

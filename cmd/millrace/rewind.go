@@ -128,7 +128,8 @@ func rewind(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind
 // describeRewind returns a sentence that begins with action, and a line for each partition.
 func describeRewind(action string, r client.Rewind, result manage.RewindResult) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s at most %s in the queue %s of %s", action, cli.Plural(int(result.Messages), "finished message"), r.Queue, r.Topic)
+	messages := cli.Plural(int(result.Messages), "finished message")
+	fmt.Fprintf(&b, "%s at most %s in the queue %s of %s", action, messages, r.Queue, r.Topic)
 	if result.Match != "" {
 		fmt.Fprintf(&b, ", through its filter %s", result.Match)
 	}

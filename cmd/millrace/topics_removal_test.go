@@ -50,7 +50,8 @@ func TestAChangeOfSettingsSaysWhatItRemoves(t *testing.T) {
 			"retention=1h retention_bytes=250KiB":          "removes 7 messages",
 			"retention=1h archive=yes":                     "moves 7 messages (68.9 KiB) of t to its archive\n",
 			"retention=1h archive=yes archive_bytes=64KiB": "removes 7 messages (68.9 KiB) from the archive of t\n",
-			"cleanup=compact":                              "t keeps only the latest message of each key; it has at most 49 messages\n",
+			"cleanup=compact": "t keeps only the latest message of each key; " +
+				"it has at most 49 messages\n",
 		} {
 			require.Contains(t, warningsOf(t, b, "topics set t --dry-run "+settings), want, settings)
 		}

@@ -46,7 +46,9 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 	after := settingrules.ApplyToQueue(before, change.Settings)
 	warn := func(jobs uint64, format string, args ...any) {
 		if jobs > 0 {
-			warnings = append(warnings, fmt.Sprintf("this change removes at most %s of %s: ", display.Count(jobs, "unfinished job"), queue.Spec.Name)+fmt.Sprintf(format, args...))
+			amount, which := display.Count(jobs, "unfinished job"), fmt.Sprintf(format, args...)
+			warning := fmt.Sprintf("this change removes at most %s of %s: %s", amount, queue.Spec.Name, which)
+			warnings = append(warnings, warning)
 		}
 	}
 	if match.Narrows(queue.Spec.Match, change.Match) && settingrules.CheckFilter(queue.Spec.Name) == nil {

@@ -135,7 +135,8 @@ func (r *Removal) Warnings() (list []string) {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
 	}
 	if r.ExpiredJobs > 0 {
-		list = append(list, fmt.Sprintf("this change expires at most %s of %s", display.Count(r.ExpiredJobs, "unfinished job"), r.topic))
+		jobs := display.Count(r.ExpiredJobs, "unfinished job")
+		list = append(list, fmt.Sprintf("this change expires at most %s of %s", jobs, r.topic))
 	}
 	if r.Uncounted > 0 {
 		list = append(list, fmt.Sprintf("this change may remove messages from %s of %s in which they could not be counted",

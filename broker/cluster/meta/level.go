@@ -44,6 +44,10 @@ const LevelGroupLetters Level = 9
 // LevelKeyRate allows the queue setting key_rate. Release 0.9.0 can neither read nor apply it.
 const LevelKeyRate Level = 9
 
+// LevelFilteredRewinds allows the rewind of a queue with a filter in a cluster. Release 0.9.0 would discard the waiting
+// jobs that do not match.
+const LevelFilteredRewinds Level = 9
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

@@ -72,8 +72,9 @@ var Show = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show a group's diagnosis, members, committed offsets and lag",
 	Help: "# Columns\n" +
-		"COMMITTED is the next offset to read, LAG at most how many records follow until END, and BEHIND the age of the " +
-		"record at COMMITTED. Every partition of the group's topics is listed; without a commit, lag counts from the " +
+		"COMMITTED is the next offset to read, LAG at most how many records follow until END, and BEHIND " +
+		"the age of the record at COMMITTED. Every partition of the group's topics is listed; without a commit, " +
+		"lag counts from the " +
 		"first retained record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is " +
 		"the records committed per second, without those that retention or a trim has removed.\n" +
 		markHelp +

@@ -34,7 +34,8 @@ func TestAFailedPreviewChangesNothing(t *testing.T) {
 	}
 
 	b.open("/topics/t/settings")
-	b.until(`(row => row && (observer.disconnect(), row.querySelector('button').click(), true))(find('tr', 'retention_bytes'))`)
+	b.until(`(row => row && (observer.disconnect(), row.querySelector('button').click(), true))(
+		find('tr', 'retention_bytes'))`)
 	b.enter("value", "100KiB")
 	b.click("dialog button", "Save")
 	requireFailure()
@@ -68,6 +69,21 @@ func TestATrimWithinABatchRemovesWhatItPreviews(t *testing.T) {
 	b.see("#notices", "Removed 3 messages")
 }
 
+func TestATrimLeavesOutAPartitionThatPreviewsNothing(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	publish(t, server.Client, client.Message{Topic: "t"})
+	b := startBrowser(t, server.url())
+	b.open("/topics/t")
+	b.click("main button", "Trim")
+	b.enter("before", "0")
+	b.click("dialog button", "Preview")
+	b.see("dialog p", "This removes 0 messages")
+	b.failPreviews()
+	b.click("dialog button", "Trim")
+	b.see("#notices", "Removed 0 messages")
+	require.JSONEq(t, "[0]", string(b.until(`[window.changes]`)))
+}
+
 func TestAUserWithoutAlterRedrives(t *testing.T) {
 	dir := t.TempDir()
 	addUser(t, dir, "root", "admin")
@@ -82,7 +98,8 @@ func TestAUserWithoutAlterRedrives(t *testing.T) {
 		require.NoError(t, server.PutRule(t.Context(), rule))
 	}
 	publish(t, server.Client, client.Message{Topic: "t"})
-	work(t, server.Client, "t", "q", 1, func(*client.Delivery) error { return errors.New("bad") }, client.MaxAttempts(1))
+	fail := func(*client.Delivery) error { return errors.New("bad") }
+	work(t, server.Client, "t", "q", 1, fail, client.MaxAttempts(1))
 	b := startBrowser(t, server.url())
 	b.logIn("operator", "correct horse")
 	b.see("#account", "Logged in as operator")

@@ -67,7 +67,9 @@ async function trimTopic(view, name) {
         ['Removed', p => atMost(p.at_most, count(p.messages_removed)), 'number']], previewed)],
     submit: async () => {
       const partitions = [];
-      for (const partition of previewed) partitions.push(await trim(partition));
+      // A leader that is still copying its archive reports a start beyond what the other replicas have archived.
+      const affected = previewed.filter(p => p.messages_removed > 0 || p.bytes_removed > 0);
+      for (const partition of affected) partitions.push(await trim(partition));
       return { partitions };
     },
   });
