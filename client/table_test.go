@@ -15,11 +15,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -618,5 +620,29 @@ func TestTableKeepsItsValuesWhileItFreesMemory(t *testing.T) {
 		for _, value := range first {
 			require.Equal(t, fmt.Sprintf("%0500d", 0), string(value))
 		}
+	})
+}
+
+func TestTableIsStaleWhileOnePartitionIsUnreadable(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var fault partitionFault
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.JournalBytes = -1
+			o.FS = vfs.Fault(o.FS, fault.read)
+		}})
+		k := newKeyedTopic(t, b.Client(), compactedTopic, client.TopicPartitions(2))
+		c, cut := cutOffClient(b)
+		table := tableOf(t, c)
+		cut(true)
+		for _, key := range "abcdefgh" {
+			k.put(string(key), "1")
+		}
+		k.put("large", string(undeliverable))
+		fault.on.Store(true)
+		cut(false)
+		testenv.Sleep(12 * time.Second)
+		require.Positive(t, table.Len(), "the other partition is read")
+		_, err := table.Stale()
+		require.Error(t, err)
 	})
 }
