@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	maxWindowMessages = 256 // that one read of a Tail takes
+	maxWindowMessages = 256     // that one read of a Tail takes
+	maxWindowBytes    = 1 << 20 // likewise, unless it takes a single message
 	tailsReadAtOnce   = 16
 )
 
@@ -26,12 +27,14 @@ type Stamp struct {
 }
 
 // Tail walks backwards through the messages of a partition. A log can only be read forwards, so it reads windows of
-// offsets, which grow until they have crossed what compaction or an abort has left empty.
+// offsets. The first has one offset. They grow as far as the size of the messages allows, and so cross what compaction
+// or an abort has left empty.
 type Tail struct {
 	Partition     uint32
 	Start, Before uint64 // the offsets that are not read yet
 
 	width  uint64  // of the next window
+	share  uint64  // of the page, if all partitions are filled evenly
 	stamps []Stamp // read and not taken yet, the oldest first
 }
 
@@ -64,15 +67,20 @@ type NewestPage struct {
 // however unevenly the partitions are filled.
 func (p NewestPage) Take(ctx context.Context, tails []*Tail) (page []Stamp, err error) {
 	for _, t := range tails {
-		t.width = uint64(p.Limit/len(tails) + 1)
+		t.width, t.share = 1, uint64(p.Limit/len(tails)+1)
 	}
 	began, bytes := time.Now(), 0
-	for first := true; ; first = false {
+	// The first windows are read however long that takes, so that every page moves the cursor.
+	if err := p.readWindows(ctx, tails, func() bool { return false }); err != nil {
+		return nil, err
+	}
+	late := func() bool { return time.Since(began) > p.Patience }
+	for {
 		if unknown := slices.ContainsFunc(tails, (*Tail).needsRead); unknown {
-			if !first && time.Since(began) > p.Patience {
+			if late() {
 				return page, nil
 			}
-			if err := p.readWindows(ctx, tails); err != nil {
+			if err := p.readWindows(ctx, tails, late); err != nil {
 				return nil, err
 			}
 			continue
@@ -96,49 +104,68 @@ func withNewest(tails []*Tail) (best *Tail) {
 	return best
 }
 
-// readWindows reads one window of each tail that needs it.
-func (p NewestPage) readWindows(ctx context.Context, tails []*Tail) error {
+// readWindows reads one window of each tail that needs it, until it is late.
+func (p NewestPage) readWindows(ctx context.Context, tails []*Tail, late func() bool) error {
 	wanted := slices.DeleteFunc(slices.Clone(tails), func(t *Tail) bool { return !t.needsRead() })
 	failures := make([]error, len(wanted))
-	concurrent.Range(len(wanted), tailsReadAtOnce, func(i int) { failures[i] = p.readWindow(ctx, wanted[i]) })
+	concurrent.Range(len(wanted), tailsReadAtOnce, func(i int) {
+		if !late() {
+			failures[i] = p.readWindow(ctx, wanted[i])
+		}
+	})
 	return cmp.Or(failures...)
 }
 
-// readWindow reads the offsets just before t.Before. A window with too many messages is narrowed and read again.
+// readWindow reads the offsets just before t.Before. If they hold too much, it only narrows the window.
 func (p NewestPage) readWindow(ctx context.Context, t *Tail) error {
-	for t.Before > t.Start {
-		from := t.Before - min(t.width, t.Before-t.Start)
-		stamps, err := p.readStamps(ctx, t.Partition, from, t.Before)
-		outside, isProtocolError := errors.AsType[*protocol.Error](err)
-		switch trimmed := isProtocolError && outside.Code == protocol.OffsetOutOfRange && outside.From > from; {
-		case trimmed:
-			t.Start = outside.From
-		case err != nil:
-			return err
-		case len(stamps) > maxWindowMessages:
-			t.width = (t.Before - stamps[maxWindowMessages].Offset + 1) / 2
-		default:
-			t.stamps, t.width, t.Before = stamps, 2*(t.Before-from), from
-			return nil
-		}
+	width := min(t.width, t.Before-t.Start)
+	from := t.Before - width
+	w, err := p.readStamps(ctx, t.Partition, from, t.Before)
+	outside, isProtocolError := errors.AsType[*protocol.Error](err)
+	switch trimmed := isProtocolError && outside.Code == protocol.OffsetOutOfRange && outside.From > from; {
+	case trimmed:
+		t.Start = outside.From
+	case err != nil:
+		return err
+	case w.overflows():
+		excess := w.stamps[len(w.stamps)-1].Offset
+		t.width = min(excess-from, (t.Before-excess+1)/2)
+		t.share = 0 // or the window would jump back to the same messages
+	default:
+		// Aim at half of the limit, so that somewhat larger messages do not overflow the next window.
+		fitting := width * (maxWindowBytes / 2) / uint64(w.bytes+1)
+		wanted := max(2*width, min(t.share, maxWindowMessages))
+		t.stamps, t.Before, t.width = w.stamps, from, max(1, min(wanted, fitting))
 	}
 	return nil
 }
 
-// readStamps reads the messages of [from, to), but at most one more than maxWindowMessages.
-func (p NewestPage) readStamps(ctx context.Context, partition uint32, from, to uint64) (stamps []Stamp, err error) {
+// window is the result of one read.
+type window struct {
+	stamps []Stamp
+	bytes  int
+}
+
+func (w *window) overflows() bool {
+	return len(w.stamps) > maxWindowMessages || len(w.stamps) > 1 && w.bytes > maxWindowBytes
+}
+
+// readStamps reads the messages of [from, to), and stops at the one with which the window overflows.
+func (p NewestPage) readStamps(ctx context.Context, partition uint32, from, to uint64) (w window, err error) {
 	for r, err := range p.Client.Read(ctx, p.Topic, client.OfPartition(partition), client.From(protocol.At(from)),
 		client.Until(protocol.At(to)), client.SkipCorrupt(), client.CreditBytes(readAhead)) {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged { // the other messages can still be listed
 			continue
 		}
 		if err != nil {
-			return nil, err
+			return window{}, err
 		}
-		stamps = append(stamps, Stamp{partition, r.Offset, r.Time(), len(r.Key) + len(r.Headers) + len(r.Value)})
-		if len(stamps) > maxWindowMessages {
+		size := len(r.Key) + len(r.Headers) + len(r.Value)
+		w.stamps = append(w.stamps, Stamp{partition, r.Offset, r.Time(), size})
+		w.bytes += size
+		if w.overflows() {
 			break
 		}
 	}
-	return stamps, nil
+	return w, nil
 }
