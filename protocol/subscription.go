@@ -50,7 +50,7 @@ type SubscriptionPurge struct {
 }
 
 // QueueCounts holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead +
-// expired + filtered, so the number of messages that its filter kept out follows from the others.
+// expired + filtered, so Filtered follows from the others.
 //
 //wire:part
 type QueueCounts struct {
@@ -74,7 +74,8 @@ func (m *QueueCounts) Add(o QueueCounts) {
 	m.Expired += o.Expired
 }
 
-// Filtered returns the number of messages that the queue's filter kept out.
+// Filtered returns the number of accepted messages that did not become jobs: those that the queue's filter kept out,
+// and skipped ones, such as aborted messages and copies for another queue.
 func (m QueueCounts) Filtered() uint64 { return m.Accepted - min(m.Accepted, m.entered()) }
 
 // Balanced reports whether Accepted equals the sum of the other counts and Filtered.

@@ -159,6 +159,9 @@ var sources = map[*metrics.Family]source{
 		if w.Superseded > 0 {
 			sc.w.Uint(w.Superseded, t.name, q.name, "replaced")
 		}
+		if w.Skipped > 0 {
+			sc.w.Uint(w.Skipped, t.name, q.name, "skipped")
+		}
 	}),
 	metrics.QueueAccepted: perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.counts.Accepted, t.name, q.name) }),
 	metrics.QueuePaused:   perQueue(func(sc *scrape, t *topicRow, q *queueRow) { sc.w.Uint(q.paused, t.name, q.name) }),

@@ -28,7 +28,6 @@ type site struct {
 	*clustertest.Cluster
 	cl       *client.Client
 	producer *client.Producer
-	filtered bool // counts has seen a filter in the queue
 }
 
 func onCluster(t *testing.T, topic []client.TopicOption, test func(s *site)) {
@@ -74,9 +73,6 @@ func (s *site) counts() protocol.QueueCounts {
 	info, err := s.cl.DescribeSubscription(s.Context(), "t", "q")
 	require.NoError(s, err)
 	require.True(s, info.Counts.Balanced(), "%+v", info.Counts)
-	if s.filtered = s.filtered || info.Spec.Match != ""; !s.filtered {
-		require.Zero(s, info.Counts.Filtered())
-	}
 	return info.Counts
 }
 

@@ -27,7 +27,8 @@ func TestRedrivenStepsAreHiddenFromALaterQueue(t *testing.T) {
 		interrupt()
 		audit, err := s.cl.DescribeSubscription(s.Context(), "t", "audit")
 		require.NoError(s, err)
-		require.Equal(s, protocol.QueueCounts{Accepted: 3, Ready: 3}, audit.Counts, "steps and copies are in no count")
+		require.EqualValues(s, 7, audit.Counts.Filtered(), "two steps, four copies, and the callback stored again")
+		require.Zero(s, audit.Counts.Acked)
 	})
 }
 

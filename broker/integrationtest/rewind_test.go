@@ -93,7 +93,7 @@ func TestARewindReplaysFromItsPositionAndKeepsEarlierJobs(t *testing.T) {
 		require.Empty(s, s.received())
 		require.Equal(s, "first", s.statusAt(q, 1).Result)
 		require.Equal(s, "second", s.statusAt(q, 2).Result)
-		require.Equal(s, protocol.QueueCounts{Accepted: 6, Acked: 6}, s.counts())
+		require.Equal(s, protocol.QueueCounts{Accepted: 7, Acked: 6}, s.counts())
 	})
 }
 

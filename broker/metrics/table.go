@@ -175,7 +175,7 @@ var (
 	GroupCommitted  = counter("millrace_group_committed_total", "Offsets committed by groups.").of("commits")
 	GroupFenced     = counter("millrace_group_fenced_commits_total", "Commits refused because another member owns the partition.")
 
-	QueueRecords  = gauge("millrace_queue_records", "Messages by state: ready, leased, retrying, acked, dead, expired, and once there are any, cancelled, purged and replaced. With millrace_queue_filtered_records, their sum is what the queue accepted.", "topic", "subscription", "state").detailed()
+	QueueRecords  = gauge("millrace_queue_records", "Messages by state: ready, leased, retrying, acked, dead, expired, and once there are any, cancelled, purged, replaced and skipped (no job of this queue, such as an aborted message). With millrace_queue_filtered_records, their sum is what the queue accepted.", "topic", "subscription", "state").detailed()
 	QueueAccepted = gauge("millrace_queue_accepted_records", "Messages that a queue accepted: the sum of millrace_queue_records and millrace_queue_filtered_records.", "topic", "subscription").detailed()
 	QueuePaused   = gauge("millrace_queue_paused", "1 if the queue is paused, else 0.", "topic", "subscription").detailed()
 	QueueOldest   = gauge("millrace_queue_oldest_ready_timestamp_seconds", "Append time of the oldest ready message, in Unix time; 0 = none is ready. Excludes dead letters.", "topic", "subscription").detailed()

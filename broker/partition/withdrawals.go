@@ -7,20 +7,30 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // reportedCounts returns the queue's counts for users. The state machine settles filtered and skipped messages as if
-// they were acked, but no worker has handled them. A skipped one was never a job of this queue, so it does not count
-// as accepted either. The jobs that a replay has yet to take again count as ready, because a change can remove them.
+// they were acked, but no worker has handled them. Both stay in Accepted, because gateways add it to the queue's
+// start to find its end. The jobs that a filtered replay has yet to take again count as ready, because a change can
+// remove them.
 func (q *queueState) reportedCounts() protocol.QueueCounts {
-	c, skipped := q.counts(), q.machine.Withdrawals().Skipped
+	c := q.counts()
 	unreached := q.unreachedJobs()
 	c.Ready += unreached
 	c.Accepted += unreached
-	c.Accepted -= skipped
-	c.Acked -= min(c.Acked, skipped+q.filter.Filtered())
+	c.Acked -= min(c.Acked, q.reportedWithdrawals().Skipped+q.filter.Filtered())
 	return c
+}
+
+// reportedWithdrawals leaves out the counts that a checkpoint may not store yet, which would drop at every restart.
+func (q *queueState) reportedWithdrawals() queue.Withdrawals {
+	w := q.machine.Withdrawals()
+	if !q.part.partLog.Allows(meta.LevelSavedWithdrawals) {
+		w.Purged, w.Skipped = 0, 0
+	}
+	return w
 }
 
 // saveWithdrawals appends the checkpoint section.

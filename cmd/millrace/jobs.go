@@ -30,7 +30,7 @@ var (
 		"Each ready or retrying message gets a dead letter with the reason rejected, the user and its last error.", twoJobs,
 		"millrace jobs dead-letter mailer emails/0@0 emails/0@1 # dlq redrive brings them back")
 	jobsPurgeCommand = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
-		"Each ready or retrying message counts as expired and gets no dead letter. It stays in the topic and in other queues. "+
+		"Each ready or retrying message counts as purged and gets no dead letter. It stays in the topic and in other queues. "+
 			"Asks for the queue's name on standard input, unless --yes is given.", twoJobs,
 		"millrace jobs purge mailer emails/0@1 --yes # queues purge discards all of them")
 )

@@ -38,5 +38,7 @@ func TestBacklogPauseAndOnlyFailedFromTheCommandLine(t *testing.T) {
 		must(t, b, "", "subs", "resume", "t", "other")
 		other := parsed(t, must(t, b, "", "subs", "show", "t", "other", "-o", "json"))
 		require.Equal(t, []any{false, 2.0, 0.0}, []any{other["paused"], other["ready"], other["acked"]})
+		require.Contains(t, must(t, b, "", "queues", "show", "t", "other"), "0 acked + 1 skipped + 0 dead")
+		require.Contains(t, talk(b, "", "queues", "ls", "t").stderr, "other of t: 1 of 3 accepted were skipped")
 	})
 }

@@ -208,7 +208,7 @@ func contents(t *testing.T, c *client.Client) Listing {
 			require.NoError(t, err)
 			// It has no worker. Copies for another queue count as acked only if a release's checkpoint covers them.
 			if s.Spec.Name == "auditors" {
-				s.Counts.Accepted, s.Counts.Acked = s.Counts.Accepted-s.Counts.Acked, 0
+				s.Counts.Acked = 0
 			}
 			if !strings.HasSuffix(topic.Name, ".dlq") {
 				l.add("queue %s: %+v", s.Spec.Name, s.Counts)

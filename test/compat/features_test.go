@@ -17,7 +17,7 @@ import (
 // addFeatures adds what two rounds of testdata/featureclient store.
 func addFeatures(l Listing) {
 	maps.Copy(l, Parse(`group pipeline: payments/1 at 2, lag 0
-queue auditors: {Accepted:2 Ready:2 Leased:0 Retrying:0 Acked:0 Dead:0 Expired:0}
+queue auditors: {Accepted:4 Ready:2 Leased:0 Retrying:0 Acked:0 Dead:0 Expired:0}
 queue clerks: {Accepted:2 Ready:0 Leased:0 Retrying:0 Acked:2 Dead:0 Expired:0}
 queue senders: {Accepted:4 Ready:0 Leased:0 Retrying:0 Acked:2 Dead:2 Expired:0}
 queue slow: {Accepted:2 Ready:2 Leased:0 Retrying:0 Acked:0 Dead:0 Expired:0}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -63,6 +65,26 @@ func TestOlderMessagesCrossAGap(t *testing.T) {
 	})
 }
 
+func TestNewestMessagesReadAboutWhatTheyReturn(t *testing.T) {
+	const large = 256 << 10
+	for name, smallAfter := range map[string]int{"only large messages": 0, "large messages before small ones": 60} {
+		t.Run(name, func(t *testing.T) {
+			costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+				a.topic("t", 1)
+				for range 100 {
+					a.ok(postMessages, strings.Repeat("v", large))
+				}
+				for range smallAfter {
+					a.ok(postMessages, "v")
+				}
+				bytes, _ := measure(func() { a.ok(getNewest+"?limit=100").has("messages.0.offset", fmt.Sprint(99+smallAfter)) })
+				t.Log(bytes >> 20)
+				require.Less(t, bytes, 30<<20, "the 8 MiB of a page are read twice")
+			})
+		})
+	}
+}
+
 func TestNewestMessagesNeedOnlyTheRightToRead(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		root, viewer := s.as("root", password), s.as("viewer", password)
@@ -102,9 +124,28 @@ func TestCountsSayWhatHappened(t *testing.T) {
 		a.ok(postMessages, "purged")
 		a.ok("POST" + q + "/purge")
 		for range 2 {
-			a.ok("GET"+q).has("counts.accepted", "2").has("counts.acked", "1").has("counts.filtered", "0")
+			a.ok("GET"+q).has("counts.acked", "1").has("counts.filtered", "1")
+			a.ok("GET"+q).has("counts.accepted", "3").has("partitions.0.end", "3") // gateways rely on their equality
 			a.ok("GET /v1/queues?activity=true").has("queues.0.counts.expired", "1").
 				has("queues.0.activity.purged", "1")
+			a.broker.Restart(true)
+			a = serve(t, a.broker)
+		}
+	})
+}
+
+func TestCountsThatAHeldUpgradeCannotSaveAreNotReported(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		held := brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.9.0" }}
+		a := serve(t, testenv.Start(t, held))
+		a.topic("t", 1)
+		a.createQueue("t", "q", "")
+		require.NoError(t, begin(t, a.broker.Client(), "aborted", 0).Abort(t.Context()))
+		a.ok(postMessages, "purged")
+		a.ok("POST" + q + "/purge")
+		for range 2 {
+			a.ok("GET"+q).has("counts.acked", "1").has("counts.filtered", "0").has("counts.expired", "1")
+			require.Zero(t, a.activity().Purged)
 			a.broker.Restart(true)
 			a = serve(t, a.broker)
 		}

@@ -22,7 +22,7 @@ type queueCounts struct {
 	Acked    uint64 `json:"acked" doc:"Jobs that a worker has finished."`
 	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
 	Expired  uint64 `json:"expired" doc:"Including cancelled, replaced and purged jobs, which the queue's activity counts separately."`
-	Filtered uint64 `json:"filtered" doc:"Messages that the queue's filter kept out."`
+	Filtered uint64 `json:"filtered" doc:"Messages that did not become jobs: those that the queue's filter kept out, and skipped ones, such as aborted messages and copies for another queue."`
 }
 
 func queueCountsOf(c protocol.QueueCounts) queueCounts {
@@ -41,7 +41,7 @@ type queue struct {
 	Counts     queueCounts       `json:"counts"`
 	Demand     *uint64           `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Only when one queue is shown, and absent unless all partitions were measured."`
 	Held       uint64            `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
-	Filtered   uint64            `json:"filtered,omitzero" doc:"In a list with activity=true: the same as in counts."`
+	Filtered   uint64            `json:"filtered,omitzero" doc:"In a list with activity=true: the messages that the queue's filter kept out."`
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`

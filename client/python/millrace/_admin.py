@@ -52,7 +52,7 @@ class QueueInfo:
     expired: int
     workers: int
     diagnosis: str  # one sentence for people
-    filtered: int = 0  # messages that the filter kept out
+    filtered: int = 0  # messages that the filter kept out, were aborted, or are for another queue
 
 
 @dataclass(frozen=True)

@@ -34,7 +34,7 @@ export interface QueueInfo {
   /** All jobs that have ever died. A preview of `redriveQueue` counts those that were not redriven or dropped since. */
   dead: number;
   expired: number;
-  /** Messages that the filter kept out. */
+  /** Messages that the filter kept out, were aborted, or are for another queue. */
   filtered: number;
   workers: number;
   /** One sentence for people. */

@@ -216,7 +216,8 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))
 		}
 		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %s\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n), n.Dead, expiredText(n.Expired, explained))
+			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n, explained), n.Dead,
+			expiredText(n.Expired, explained))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -245,12 +246,21 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 	})
 }
 
-// ackedText returns the acked messages for queues show, and the filtered ones if there are any.
-func ackedText(n *queueFacts) string {
-	if n.Filtered == 0 {
-		return fmt.Sprintf("%d acked", n.Acked)
+// ackedText returns the acked messages for queues show, and the filtered and skipped ones if there are any. The count
+// filtered includes both, and only the queue's activity q tells them apart. q may be nil.
+func ackedText(n *queueFacts, q *activity.Queue) string {
+	filtered := n.Filtered
+	if q != nil {
+		filtered = min(filtered, q.Filtered)
 	}
-	return fmt.Sprintf("%d acked + %d filtered", n.Acked, n.Filtered)
+	text := fmt.Sprintf("%d acked", n.Acked)
+	if filtered > 0 {
+		text += fmt.Sprintf(" + %d filtered", filtered)
+	}
+	if skipped := n.Filtered - filtered; skipped > 0 {
+		text += fmt.Sprintf(" + %d skipped", skipped)
+	}
+	return text
 }
 
 // expiredText returns the last terms of the sum in queues show. The count expired includes cancelled, purged and

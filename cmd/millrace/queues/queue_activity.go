@@ -48,9 +48,15 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, held))
 		}
 		n.addFilter(c, topic, &s.Spec, f.Unexamined)
-		if filtered := s.Counts.Filtered(); filtered > 0 && c.Output != cli.OutputJSON && !c.Quiet {
-			*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were filtered", display.Escape(s.Spec.Name), topic, filtered, s.Counts.Accepted))
+		note := func(count uint64, outcome string) {
+			if count > 0 && c.Output != cli.OutputJSON && !c.Quiet {
+				*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were %s",
+					display.Escape(s.Spec.Name), topic, count, s.Counts.Accepted, outcome))
+			}
 		}
+		filtered := min(s.Counts.Filtered(), f.Filtered)
+		note(filtered, "filtered")
+		note(s.Counts.Filtered()-filtered, "skipped")
 		if terms := withdrawnTerms(&f.Figures); len(terms) > 0 && isText(c) && !c.Quiet {
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, strings.Join(terms, ", ")))
 		}

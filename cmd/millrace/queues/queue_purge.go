@@ -17,7 +17,7 @@ var Purge = cli.Command{
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Discard a queue's unsettled messages",
-	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in " +
+	Help: "Ready, leased and retrying messages count as purged and get no dead letter. They stay in the topic and in " +
 		"other queues. A worker's later ack gets LEASE_LOST.\n" +
 		"Delayed messages that are not due yet are kept. So are messages behind an open transaction, and those that arrive after the command has started.\n" +
 		"A batch whose parts are purged is cancelled, so its callback does not run.\n" +

@@ -97,7 +97,7 @@ func (b *broker) shareLags(ctx context.Context, topic *protocol.TopicInfo, parti
 			continue
 		}
 		log := topic.Partitions[n]
-		firstHeld := max(log.Start, p.End)
+		firstHeld := max(log.Start, p.Start+p.Counts.Accepted)
 		if firstHeld >= log.End {
 			continue
 		}
@@ -110,14 +110,15 @@ func (b *broker) shareLags(ctx context.Context, topic *protocol.TopicInfo, parti
 	return lags, nil
 }
 
-// settledAhead returns the number of settled messages after a partition's first unsettled one. Aborted messages are
-// left out, because no reset delivers them.
+// settledAhead returns the number of settled messages after a partition's first unsettled one. A queue settles aborted
+// messages at once, but they are left out here, because no reset delivers them.
 func (b *broker) settledAhead(ctx context.Context, topic string, p protocol.SubscriptionPartition) (uint64, error) {
-	settled := p.End - p.Floor - unsettled(p.Counts)
+	end := p.Start + p.Counts.Accepted
+	settled := end - p.Floor - unsettled(p.Counts)
 	if settled == 0 {
 		return 0, nil
 	}
-	aborted, err := b.countAborted(ctx, topic, p.Partition, p.Floor, p.End)
+	aborted, err := b.countAborted(ctx, topic, p.Partition, p.Floor, end)
 	return settled - min(settled, aborted), err
 }
 

@@ -152,9 +152,9 @@ func (r *replay) checkTotals() {
 		r.require(letters[j.Address] == wantLetters, "queue/dead-letter", j, "it has %d dead letters", letters[j.Address])
 		r.require(outputs[j.Address] == wantOutputs, "transaction/once", j, "its output is stored %d times", outputs[j.Address])
 	}
-	// Copies for another queue are in no count, except those that a checkpoint covered during a held upgrade.
-	uncounted := min(foreign, max(0, want.Accepted-r.Counts.Accepted))
-	want.Accepted, want.Acked = want.Accepted-uncounted, want.Acked-uncounted
+	// Copies for another queue count as filtered, except during a held upgrade or if a checkpoint covered them then.
+	skipped := min(foreign, max(0, want.Acked-r.Counts.Acked))
+	want.Filtered, want.Acked = want.Filtered+skipped, want.Acked-skipped
 	r.verdict.Require(r.Counts == want, "queue/counts", "queue %s counts %+v instead of %+v", r.Name, r.Counts, want)
 	r.verdict.Require(r.Withdrawn == nil || *r.Withdrawn == withdrawn, "queue/withdrawn", "queue %s counts %+v instead of %+v", r.Name, r.Withdrawn, withdrawn)
 }

@@ -95,9 +95,9 @@ var adminCases = []testCase{
 		}
 		s.ok(s.administrator().RedriveQueue(s.Context(), s.at, "q"))
 		s.awaitCounts("q", counts{Dead: 1, Ready: 1})
-		s.awaitCounts("other", counts{Dead: 1}) // the copy is in no count
+		s.awaitFiltered("other", 1, counts{Dead: 1}) // the copy is skipped
 		s.ok(s.administrator().RedriveQueue(s.Context(), s.at, "other"))
-		s.awaitCounts("other", counts{Dead: 1, Ready: 1})
+		s.awaitFiltered("other", 1, counts{Dead: 1, Ready: 1})
 	}},
 
 	{"schedules are listed and deleted", []Feature{Administering}, func(s *scene) {

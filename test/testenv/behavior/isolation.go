@@ -21,7 +21,7 @@ var isolationCases = []testCase{
 		s.awaitCounts("q", counts{Dead: 1})
 		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
-		s.awaitCounts("other", counts{Ready: 1}) // the copy is in no count
+		s.awaitFiltered("other", 1, counts{Ready: 1}) // the copy is skipped
 	}},
 
 	{"a reader gets no redriven copy", []Feature{Queues, Rejecting, Redriving, Streams, Isolation}, func(s *scene) {

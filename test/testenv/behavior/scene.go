@@ -221,7 +221,7 @@ func (s *scene) awaitCounts(queue string, want counts) {
 	s.awaitFiltered(queue, 0, want)
 }
 
-// awaitFiltered is awaitCounts for a queue whose filter has kept some messages out.
+// awaitFiltered is awaitCounts for a queue that has filtered or skipped some messages.
 func (s *scene) awaitFiltered(queue string, filtered uint64, want counts) {
 	s.Helper()
 	want.Accepted = want.Ready + want.Leased + want.Retrying + want.Acked + want.Dead + want.Expired + filtered

@@ -28,7 +28,7 @@ const countColumns = () => [
 const expiredColumn = countColumn('Expired', q => onlyExpired(q.counts.expired, q.activity));
 
 const rareCounts = [['Cancelled', q => q.activity?.cancelled], ['Purged', q => q.activity?.purged],
-  ['Replaced', q => q.activity?.superseded], ['Filtered', q => q.counts.filtered]];
+  ['Replaced', q => q.activity?.superseded], ['Filtered', q => q.filtered]];
 
 const rareColumns = rows => rareCounts.filter(([, of]) => rows.some(of)).map(([title, of]) => countColumn(title, of));
 
