@@ -154,20 +154,24 @@ func TestAWaitingWorkerPassesBusyKeysOnceThereIsMemory(t *testing.T) {
 }
 
 func TestPrioritiesAreSuspendedWithoutMemoryUnlessAQueueIsOrdered(t *testing.T) {
-	for name, ordered := range map[string]client.QueueOption{
-		"plain": nil, "ordered": client.Ordered(), "key_in_flight": client.KeyInFlight(1),
-		"key_rate": client.KeyRate(1000, time.Second),
+	for name, queue := range map[string]struct {
+		options   []client.QueueOption
+		isOrdered bool
+	}{
+		"plain":         {},
+		"key_rate":      {[]client.QueueOption{client.KeyRate(1000, time.Second)}, false},
+		"ordered":       {[]client.QueueOption{client.Ordered()}, true},
+		"key_in_flight": {[]client.QueueOption{client.KeyInFlight(1)}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				b := testenv.Start(t)
 				c := b.Client()
-				options := []client.QueueOption{client.StrictLanes()}
 				want, suspended := []uint64{0, 1, 2, 3}, []activity.Rule{activity.RulePriorities}
-				if ordered != nil {
-					options, want, suspended = append(options, ordered), []uint64{1, 3, 0, 2}, nil
+				if queue.isOrdered {
+					want, suspended = []uint64{1, 3, 0, 2}, nil
 				}
-				jobQueue(t, c, 0, options...)
+				jobQueue(t, c, 0, append(queue.options, client.StrictLanes())...)
 				release := exhaustBudget(b)
 				publishEach(t, c, 4, everySecondIsHigh)
 				release()

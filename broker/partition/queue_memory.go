@@ -50,10 +50,8 @@ func (st *state) hasRoomForPriorities() bool {
 		return true
 	}
 	for _, q := range st.queues {
-		if q.machine.HoldsKeysBack() {
-			// To keep the order of a key, the queue would have to give up all priorities and turns. If it has a rate
-			// for each key, it can become ordered later, and one key at its rate would then stop all others.
-			return true
+		if q.machine.LimitsKeys() {
+			return true // to keep the order of a key, the queue would have to give up all priorities and turns
 		}
 	}
 	return false

@@ -345,6 +345,26 @@ func TestReasonIsTruncatedAtCharacterBoundary(t *testing.T) {
 	require.ErrorIs(t, q.Settle(1, &it, 0, &rec), protocol.TooLarge)
 }
 
+func TestALongReasonKeepsTheBrokersPrefix(t *testing.T) {
+	const crash = "\n  ^\nTypeError: no total\n    at f"
+	text := strings.Repeat("x", protocol.MaxReason-len(crash)) + crash
+	for verb, prefix := range map[protocol.SettleVerb]string{
+		protocol.SettleDead:   ReasonRejected,
+		protocol.SettleNack:   ReasonMaxAttempts,
+		protocol.SettleSnooze: protocol.SnoozePrefix,
+	} {
+		config := plain()
+		config.MaxAttempts = 1
+		q := New(1, 0, config)
+		q.Extend(1)
+		it := protocol.SettleItem{Verb: verb, Lease: take(q, 1, 1, 0)[0].Lease, Records: 1, Reason: text}
+		var rec protocol.SettleRecord
+		require.NoError(t, q.Settle(1, &it, 0, &rec))
+		require.Regexp(t, "^"+prefix+"TypeError: no total\n", rec.Items[0].Reason)
+		require.LessOrEqual(t, len(rec.Items[0].Reason), protocol.MaxReason)
+	}
+}
+
 func TestTrimBeyondEndCountsUnseenMessagesAsExpired(t *testing.T) {
 	q := New(1, 5, plain())
 	q.Extend(10)

@@ -176,13 +176,26 @@ func (q *Queue) markDead(s *protocol.Settled, reason string) {
 // truncateReason shortens a reason to at most protocol.MaxReason bytes, at a UTF-8 character boundary.
 func truncateReason(reason string) string { return truncate(reason, protocol.MaxReason) }
 
-// truncate shortens reason to at most n bytes, and keeps its meaningful line. The result is a copy, so that it does not
-// keep the long string in memory.
+// ClipReason shortens a recorded reason to at most limit bytes, and keeps the meaningful line of the consumer's text.
+// The broker's prefix stays in front, because readers of the log tell outcomes apart by it.
+func ClipReason(reason string, limit int) string {
+	if len(reason) <= limit {
+		return reason
+	}
+	for _, prefix := range [...]string{ReasonMaxAttempts, ReasonRejected, protocol.SnoozePrefix} {
+		if text, ok := strings.CutPrefix(reason, prefix); ok {
+			return prefix + display.ClipError(text, limit-len(prefix))
+		}
+	}
+	return display.ClipError(reason, limit)
+}
+
+// truncate is ClipReason whose shortened result is a copy, so that it does not keep the long string in memory.
 func truncate(reason string, n int) string {
 	if len(reason) <= n {
 		return reason
 	}
-	return strings.Clone(display.ClipError(reason, n))
+	return strings.Clone(ClipReason(reason, n))
 }
 
 // ApplySettle replays rec at its append time. It skips messages that are no longer in the expected state because of

@@ -15,6 +15,7 @@ const (
 var (
 	groupMargin = regexp.MustCompile(`^ +(\| |\+ (Exception Group )?)`) // of the lines of a Python ExceptionGroup
 	javaThread  = regexp.MustCompile(`Exception in thread "[^"]*" `)
+	goroutine   = regexp.MustCompile(`^goroutine \d+ .*\]:$`)
 )
 
 // ErrorLine returns the line of an error's text that says what went wrong: the exception at the end of a Python
@@ -25,8 +26,8 @@ func ErrorLine(text string) string {
 	if !strings.Contains(text, "\n") {
 		return text
 	}
-	lines := strings.Split(strings.ReplaceAll(text, "\r\n", "\n"), "\n")
-	if exception := pythonException(lines); exception != "" {
+	lines := splitLines(text)
+	if exception, _ := pythonException(lines); exception != "" {
 		return exception
 	}
 	line := javaThread.ReplaceAllString(strings.TrimSpace(lines[messageIndex(lines)]), "")
@@ -40,24 +41,44 @@ func ErrorLine(text string) string {
 	return line
 }
 
-// pythonException returns the first line after the last stack of a traceback, or "" if there is none. Text before the
-// heading on the first line, such as "rejected: ", stays in front of it.
-func pythonException(lines []string) (exception string) {
+// WithoutStack returns ErrorLine and the further lines of the same message. A text without a stack of a known form
+// stays whole, because any of its lines may name the cause.
+func WithoutStack(text string) string {
+	lines := splitLines(strings.TrimSpace(text))
+	exception, further := pythonException(lines)
+	if exception == "" {
+		further = lines[messageIndex(lines)+1:]
+		stack := slices.IndexFunc(further, beginsStack)
+		if stack < 0 {
+			return text
+		}
+		further = further[:stack]
+	}
+	return strings.TrimSpace(ErrorLine(text) + "\n" + strings.Join(further, "\n"))
+}
+
+func splitLines(text string) []string {
+	return strings.Split(strings.ReplaceAll(text, "\r\n", "\n"), "\n")
+}
+
+// pythonException returns the first line after the last stack of a traceback, or "" if there is none, and the lines
+// after it. Text before the heading on the first line, such as "rejected: ", stays in front of it.
+func pythonException(lines []string) (exception string, further []string) {
 	inStack := false
-	for _, line := range lines {
+	for i, line := range lines {
 		line = groupMargin.ReplaceAllString(line, "")
 		switch {
 		case strings.HasSuffix(line, pythonHeading) || strings.HasPrefix(line, `  File "`):
 			inStack = true
 		case inStack && line != "" && !isIndented(line):
-			exception, inStack = strings.TrimSpace(line), false
+			exception, further, inStack = strings.TrimSpace(line), lines[i+1:], false
 		}
 	}
 	if label, ok := strings.CutSuffix(lines[0], pythonHeading); ok && exception != "" {
 		label, _, _ = strings.Cut(label, "+ Exception Group ")
-		return strings.TrimSpace(strings.TrimSpace(label) + " " + exception)
+		return strings.TrimSpace(strings.TrimSpace(label) + " " + exception), further
 	}
-	return exception
+	return exception, further
 }
 
 // messageIndex finds the message of a crash, which a program's other output may precede. It is 0 if there is none.
@@ -85,6 +106,9 @@ func isIndented(line string) bool { return line[0] == ' ' || line[0] == '\t' }
 func isFrame(line string) bool {
 	return strings.HasPrefix(line, "    at ") || strings.HasPrefix(line, "\tat ")
 }
+
+// beginsStack reports whether a line can be the first of a stack of Go, Java or Node.js.
+func beginsStack(line string) bool { return isFrame(line) || goroutine.MatchString(line) }
 
 // ClipError is Clip for an error's text. Where that would change its ErrorLine, it cuts the stack instead.
 func ClipError(text string, limit int) string {

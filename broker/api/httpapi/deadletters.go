@@ -170,7 +170,7 @@ type reason struct {
 
 type reasonsInput struct {
 	letterFilter
-	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors whose summaries differ only in IDs: words with a digit, other than status codes, and email addresses."`
+	By string `query:"by" default:"error" enum:"error,pattern" doc:"pattern joins errors that differ only in their stacks and in IDs: words with a digit, other than status codes, and email addresses."`
 	partialChoice
 }
 

@@ -465,10 +465,10 @@ func TestDiagnosisShowsKeysAndErrorsOnlyToReaders(t *testing.T) {
 		s.workers(2, 0)
 		testenv.Sleep(15 * time.Second)
 		for _, line := range []string{"GET" + q + "/activity", "GET /v1/overview"} {
-			require.Regexp(t, "private.*account", s.ok(line).body)
+			require.Regexp(t, "private.*no such", s.ok(line).body)
 			seen := a.as("app", password).ok(line).body
 			require.Contains(t, seen, "blocks 1 later job of its key")
-			require.NotRegexp(t, "private|account", seen)
+			require.NotRegexp(t, "private|no such", seen)
 		}
 	})
 }

@@ -230,10 +230,31 @@ func TestALongTracebackIsSummarizedByItsException(t *testing.T) {
 	})
 }
 
-func TestAHeaderInTheQueryIsReadAsOnTheCommandLine(t *testing.T) {
+func TestALongErrorKeepsTheReasonOfADeath(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/messages", "dies")
+		text := strings.Repeat("x", 500) + "\n  ^\nTypeError: no total\n    at f"
+		a.receiveAll(1, "dead", fmt.Sprintf(`"reason":%q`, text))
+		testenv.Sleep(15 * time.Second)
+		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.reason", "rejected")
+		require.Regexp(t, "^rejected: TypeError: no total\n", a.ok("GET"+q+"/job?address=0@0").get("error"))
+	})
+}
+
+func TestAHeaderInTheQueryKeepsEveryByteOfItsValue(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/messages?header=type:%20paid=yes:%20", "v")
+		require.Contains(t, a.ok("GET /v1/topics/t/messages").body, `{"name":"type","value":" paid=yes: "}`)
+	})
+}
+
+func TestAHeaderLineIsReadAsOnTheCommandLine(t *testing.T) {
 	run(t, func(_ *testing.T, a *api) {
 		a.topic("t", 1)
-		a.ok("POST /v1/topics/t/messages?header=type:%20paid&header=type=paid&header=url=https://a", "v")
+		const lines = "header_line=type:%20paid&header_line=type=paid&header_line=url=https://a"
+		a.ok("POST /v1/topics/t/messages?"+lines, "v")
 		a.receiveAll(1, "dead")
 		testenv.Sleep(time.Second)
 		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.0.headers.*.name", "type type url").

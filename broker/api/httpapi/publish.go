@@ -45,7 +45,8 @@ type publishInput struct {
 	Priority    string    `query:"priority" enum:"critical,high,normal,low,background"`
 	TTL         duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
 	MaxAttempts *uint16   `query:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
-	Headers     []string  `query:"header" long:"yes" doc:"name:value or name=value, as for produce -H: one space after the colon is dropped. May be repeated."`
+	Headers     []string  `query:"header" long:"yes" doc:"name:value; may be repeated. The value is everything after the first colon, including spaces."`
+	HeaderLines []string  `query:"header_line" long:"yes" doc:"A header as a person types it, read as by produce -H: name: value or name=value. May be repeated. These follow the headers of the parameter header."`
 	Durability  string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
 }
 
@@ -124,9 +125,18 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 		p.defaults.key = append([]byte{}, *in.Key...)
 	}
 	for _, header := range in.Headers {
-		name, value, err := manage.ParseHeader(header)
+		name, value, ok := strings.Cut(header, ":")
+		if !ok || strings.Contains(name, "=") { // type=order:placed was meant as the header type
+			return nil, badRequest(`"header": %.100q is not name:value`, header)
+		}
+		if p.defaults.headers, err = withHeader(p.defaults.headers, name, []byte(value)); err != nil {
+			return nil, err
+		}
+	}
+	for _, line := range in.HeaderLines {
+		name, value, err := manage.ParseHeader(line)
 		if err != nil {
-			return nil, badRequest(`"header" %.100q: %v`, header, err)
+			return nil, badRequest(`"header_line" %.100q: %v`, line, err)
 		}
 		if p.defaults.headers, err = withHeader(p.defaults.headers, name, []byte(value)); err != nil {
 			return nil, err

@@ -65,19 +65,16 @@ func LetterOf(r *client.Record) Letter {
 }
 
 // Why is reason and detail in one text.
-func (d *Letter) Why() string {
-	if d.Error == "" {
-		return d.Reason
-	}
-	return d.Reason + ": " + d.Error
-}
+func (d *Letter) Why() string { return d.reasonWith(d.Error) }
 
 // Summary is Why with only the meaningful line of the error.
-func (d *Letter) Summary() string {
-	if line := display.ErrorLine(d.Error); line != "" {
-		return d.Reason + ": " + line
+func (d *Letter) Summary() string { return d.reasonWith(display.ErrorLine(d.Error)) }
+
+func (d *Letter) reasonWith(detail string) string {
+	if detail == "" {
+		return d.Reason
 	}
-	return d.Reason
+	return d.Reason + ": " + detail
 }
 
 // FailedIn names the queue or group that gave the letter up, for people.

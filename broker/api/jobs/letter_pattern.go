@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // Placeholder stands for an ID in a pattern.
@@ -28,11 +30,11 @@ var (
 
 const maxCode = 5 // characters of a status code
 
-// Pattern returns Summary without the parts that differ between messages, so that letters with the same cause can be
-// grouped. It puts a Placeholder for each email address and each word with a digit: "order 17 failed" becomes "order
-// <id> failed". Status codes and short names such as s3 stay, because they tell one cause from another.
+// Pattern returns Why without a stack and the parts that differ between messages, so that letters with the same cause
+// can be grouped. It puts a Placeholder for each email address and each word with a digit: "order 17 failed" becomes
+// "order <id> failed". Status codes and short names such as s3 stay, because they tell one cause from another.
 func (d *Letter) Pattern() string {
-	why := d.Summary()
+	why := d.reasonWith(display.WithoutStack(d.Error))
 	// first is true for the first word. isCode says that the previous word was a code, or one such as "status" that
 	// precedes a code.
 	first, isCode := true, false

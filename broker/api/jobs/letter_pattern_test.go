@@ -30,3 +30,25 @@ func TestPatternHidesIDsAndKeepsCodes(t *testing.T) {
 	}
 	assert.Equal(t, "expired", (&Letter{Reason: "expired"}).Pattern())
 }
+
+func TestPatternLosesOnlyAStack(t *testing.T) {
+	const (
+		output    = "exit status 1: processing order 17\n"
+		kept      = "exit status 1: processing order <id>\n"
+		invalid   = "ValidationError: bad Order\ntotal\n  Field required"
+		traceback = "Traceback (most recent call last):\n  File \"a.py\", line 7\n"
+		goStack   = "\n\ngoroutine 1 [running]:\nmain.main()\n\t/app/main.go:7 +0x1d\n"
+	)
+	for _, c := range []struct{ text, want string }{
+		{output + "card declined", kept + "card declined"},
+		{output + "panic: no stack follows", kept + "panic: no stack follows"},
+		{output + "TypeError: no total\n    at pay (pay.js:7:3)", kept + "TypeError: no total"},
+		{output + "panic: nil map" + goStack, "panic: nil map"},
+		{output + traceback + "KeyError: 'total'\n", "KeyError: 'total'"},
+		{invalid, invalid},
+		{traceback + invalid, invalid},
+		{"a.Failed\n\tat a.B(B.java:7)\nCaused by: a.Refused\n\tat a.C(C.java:7)", "a.Failed; caused by a.Refused"},
+	} {
+		assert.Equal(t, "rejected: "+c.want, (&Letter{Reason: "rejected", Error: c.text}).Pattern())
+	}
+}

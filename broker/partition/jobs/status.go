@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -367,7 +367,7 @@ func (j *jobSearch) applyOutcome(it *protocol.Settled, f protocol.Frame) (ended 
 			j.ResultError = why
 		}
 	} else if state == protocol.StateRetrying || it.Reason != "" {
-		j.Error = display.ClipError(it.Reason, jobwire.MaxError)
+		j.Error = queue.ClipReason(it.Reason, jobwire.MaxError)
 	}
 	if state == protocol.StateExpired {
 		j.SupersededBy = jobwire.SupersededBy(it.Reason)

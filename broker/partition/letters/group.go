@@ -55,7 +55,7 @@ func dyingOf(m *protocol.GroupDeadLetter, now int64) queue.Dying {
 	return queue.Dying{
 		Offset:        m.Offset,
 		Attempts:      uint16(min(m.Attempts, math.MaxUint16)),
-		Reason:        display.ClipError(queue.ReasonRejected+m.Error, protocol.MaxReason),
+		Reason:        queue.ClipReason(queue.ReasonRejected+m.Error, protocol.MaxReason),
 		Holder:        display.Clip(m.Holder, maxHolder),
 		FirstDelivery: now - int64(age),
 		LastDelivery:  now,

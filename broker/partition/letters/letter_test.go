@@ -1,6 +1,7 @@
 package letters
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -53,4 +54,11 @@ func TestAMarkHoldsInItsTopicAndPartitionOnly(t *testing.T) {
 	Ranges(from, topic, 2, 5, Mark(topic, 1, 70))
 	Ranges(from, topic, 2, 5, Mark(topic, 1, 40))
 	require.Equal(t, map[uint32]uint64{1: 40}, from)
+}
+
+func TestAGroupsLongErrorStaysARejection(t *testing.T) {
+	text := strings.Repeat("x", protocol.MaxReason) + "\n  ^\nTypeError: no total\n    at f"
+	reason := dyingOf(&protocol.GroupDeadLetter{Error: text}, 0).Reason
+	require.Regexp(t, "^rejected: TypeError: no total\n", reason)
+	require.LessOrEqual(t, len(reason), protocol.MaxReason)
 }

@@ -157,7 +157,7 @@ export async function publishMessage(view, topic) {
     body: [field('Key', 'key'), field('Value', 'value', { multiline: true }), field('Headers', 'headers', { multiline: true, placeholder: 'name: value or name=value, one on each line' }),
       field('Priority', 'priority', { value: 'normal', choices: ['critical', 'high', 'normal', 'low', 'background'] }),
       field('Delay', 'delay', { placeholder: 'none; for example 5m' })],
-    submit: ({ value, headers, ...query }) => publish(topic, { ...query, header: headers.split(/\r?\n/) }, value),
+    submit: ({ value, headers, ...query }) => publish(topic, { ...query, header_line: headers.split(/\r?\n/) }, value),
   });
   if (!ack) return;
   notify(ack.ticket ? `Scheduled with ticket ${topic}/${ack.partition}#${ack.ticket}.` : `Published as ${address({ topic, ...ack })}.`);
