@@ -278,3 +278,9 @@ func TestOnlyTheKeysOfAStalledCommitWaitFromItsEnd(t *testing.T) {
 	passTime(3*second+stalledCommitPoll, 2)
 	require.Equal(t, []uint64{3}, q.take(9))
 }
+
+func TestTheEndOfTheDelayOfAllKeysHasATimer(t *testing.T) {
+	q := newKeyed(t, eachSecond)
+	q.DelayKeys(0)
+	require.Equal(t, int64(time.Second), q.Next(), "preferred messages are in no wait list that would set one")
+}
