@@ -683,7 +683,7 @@ var Messages = []MessageSpec{
 		{"subscription", "str", "", "whose backlog that is, or empty", nil},
 		{"group", "str", "", "likewise; without either, the retained messages count", nil},
 	}},
-	{"QueueCounts", "holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead + expired + filtered, so the number of messages that its filter kept out follows from the others", []MessageField{
+	{"QueueCounts", "holds a queue's message counts. At all times, accepted = ready + leased + retrying + acked + dead + expired + filtered, so Filtered follows from the others", []MessageField{
 		{"accepted", "u64", "", "messages since its start", nil},
 		{"ready", "u64", "", "deliverable now", nil},
 		{"leased", "u64", "", "held by a consumer", nil},
