@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,6 +87,23 @@ var formulaRows = []formulaRow{
 	{"waiting job among mixed priorities", 3_000_000, func(t *testing.T, c *client.Client, count int) {
 		lanes := []client.Lane{client.Normal, client.LaneOf(protocol.LaneHigh)}
 		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "priorities", Lane: lanes[n/1000%2]} })
+	}},
+	// This row is the last, because its keys are forgotten after a minute.
+	{"key with a recent delivery", 20_000, func(t *testing.T, c *client.Client, count int) {
+		q, err := c.Queue("rates", "q", client.KeyRate(1, time.Minute))
+		require.NoError(t, err)
+		_, err = q.Ensure(t.Context())
+		require.NoError(t, err)
+		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "rates", Key: fmt.Append(nil, n)} })
+		working, stop := context.WithCancel(t.Context())
+		defer stop()
+		var handled atomic.Int64
+		require.NoError(t, q.Work(working, 200, func(context.Context, *client.Delivery) error {
+			if handled.Add(1) == int64(count) {
+				stop()
+			}
+			return nil
+		}))
 	}},
 }
 

@@ -209,7 +209,7 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "fails")
 			s.traffic(1000)
 			s.workers(2, 0)
-		}, 55, activity.JobFailing, `^Job t/\d@0 has failed \d+ times, last with "no such\\naccount"\.$`},
+		}, 55, activity.JobFailing, `^Job t/\d@0 has failed \d+ times, last with "no such"\.$`},
 		{"one job fails briefly", "", func(s scene) {
 			s.publish("k0", "fails")
 			s.traffic(1000)
@@ -233,7 +233,7 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "fails")
 			s.traffic(30)
 			s.workers(6, 0)
-		}, 55, activity.Behind, `^Job t/\d@0 blocks 4 later jobs of the key "k0": it has failed \d+ times, last with "no such\\naccount"\.$`},
+		}, 55, activity.Behind, `^Job t/\d@0 blocks 4 later jobs of the key "k0": it has failed \d+ times, last with "no such"\.$`},
 		{"a hanging job blocks its key", ordered, func(s scene) {
 			s.publish("k0", "hangs")
 			s.traffic(30)
