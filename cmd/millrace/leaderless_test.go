@@ -119,9 +119,13 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 		}
 
 		const gap = "records plus an unknown number in 1 partition"
-		for _, line := range []string{"topics rm s -q", "topics trim s --to end -q"} {
+		questions := map[string]string{
+			"topics rm s -q":            gap,
+			"topics trim s --to end -q": "It leaves out 1 partition whose preview failed.",
+		}
+		for line, want := range questions {
 			got := startOnMemnet(t.Context(), node.Addr, strings.NewReader("no\n"), strings.Fields(line+" --no-routing")...).wait()
-			assert.Contains(t, got.stderr, gap, line)
+			assert.Contains(t, got.stderr, want, line)
 		}
 		assert.Contains(t, run(time.Minute, "topics rm s --dry-run -q").stdout, gap)
 		got := run(time.Minute, "topics rm s --yes --force -q -o json")
