@@ -34,7 +34,8 @@ func checkGoroutines(t testing.TB) {
 	deadline := time.Now().Add(patience)
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, time.Second) {
 		left := brokerGoroutines()
-		if left == "" {
+		anotherStarted := running.Load() > 0 // in a parallel test, whose end checks again
+		if left == "" || anotherStarted {
 			return
 		}
 		if time.Now().After(deadline) {

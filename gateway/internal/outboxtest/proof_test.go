@@ -37,7 +37,7 @@ const (
 // TestCopyEqualsItsSourceAfterKills changes accounts and publishes each change through two relays and three nodes with
 // TLS, while it kills a relay, a node and the database. A worker applies the changes to a copy.
 func TestCopyEqualsItsSourceAfterKills(t *testing.T) {
-	t.Parallel()
+	// Not parallel: beside another test, the check of its broker for leaked goroutines would find these workers.
 	server, db := startPostgres(t)
 	cluster := startSecureCluster(t, paymentTopic)
 	f := &fixture{T: t, db: db, client: cluster.client()}
