@@ -277,7 +277,8 @@ func TestGroupWorkAppliesADelayToItsRecordOnly(t *testing.T) {
 			limited.Store(true)
 			share(t, c, partitions, 100)
 			testenv.Sleep(2 * time.Minute)
-			require.Less(t, len(w.takeCalls()), 2*partitions)
+			// A partition whose first record has come alone is tried once a minute, beside the search in the others.
+			require.Less(t, len(w.takeCalls()), 4*partitions)
 			limited.Store(false)
 			testenv.Sleep(70 * time.Second)
 			w.requireHandled(t, slices.Repeat([]uint64{200}, partitions)...)

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -35,6 +37,10 @@ func addUsage(ctx context.Context, tx pgx.Tx, records []*client.Record, events [
 	tenants := make([]string, len(records))
 	units := make([]int64, len(records))
 	for i, rec := range records {
+		storable := utf8.Valid(rec.Key) && !bytes.ContainsRune(rec.Key, 0)
+		if !storable { // PostgreSQL would refuse it at every attempt, and hold up the partition
+			return client.Dead(fmt.Errorf("the tenant %q is not text", rec.Key))
+		}
 		tenants[i] = string(rec.Key)
 		units[i] = events[i].Units
 	}

@@ -76,6 +76,7 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		switch round {
 		case 0:
 			shop.publish(client.Message{Topic: "usage", Key: []byte(tenant(0)), Value: []byte("three"), ID: "bad"})
+			shop.publish(client.Message{Topic: "usage", Key: []byte{0xff}, Value: []byte(`{"units":1}`), ID: "binary"})
 		case 1:
 			cluster.cli("topics", "set", "usage", "partitions=8")
 			system.Await(t, "the new partitions are counted", func() bool {
@@ -121,8 +122,9 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		assert.Equal(t, account{units, int64(*rounds + 1), units, units * price(i)}, got, tenant(i))
 	}
 	letters := cluster.cli("dlq", "ls", "usage", "--group", "totals", "-o", "json")
-	assert.Equal(t, 1, strings.Count(letters, "\n"), letters)
+	assert.Equal(t, 2, strings.Count(letters, "\n"), letters)
 	assert.Contains(t, letters, "invalid character")
+	assert.Contains(t, letters, "is not text")
 	t.Logf("%d events with %d units, %d counted, %d invoices; dead letter: %s", shop.events, shop.units.Load(),
 		number(t, db, `SELECT sum(units) FROM totals`), number(t, db, `SELECT count(*) FROM invoices`), letters)
 }

@@ -30,12 +30,9 @@ func (s *callSize) adapt(records int, took, hold time.Duration) {
 	if records == 0 {
 		return
 	}
-	smaller := 4*records <= 3*s.lastRecords
-	noFaster := took >= s.lastTook-s.lastTook/10
-	if smaller && noFaster || took < s.overhead {
-		s.overhead = took
-	}
-	s.lastRecords, s.lastTook = records, took
+	// The time of a single record does not say how much of it is overhead, so a second size is tried.
+	needsProbe := records == 1 && took > 2*s.lastTook
+	s.estimateOverhead(records, took)
 
 	target := max(drainTimeout/callsPerDrain, s.overhead+s.overhead/2)
 	if hold > 0 {
@@ -47,4 +44,18 @@ func (s *callSize) adapt(records int, took, hold time.Duration) {
 	}
 	trusted := max(s.limit, records*maxCallGrowth)
 	s.limit = max(int(min(fitting, float64(trusted), maxCallRecords)), 1)
+	if needsProbe {
+		s.limit = max(s.limit, firstCallRecords)
+	}
+}
+
+// estimateOverhead extends the line through this call and the last one to a call without records. If the handler's
+// speed has changed between them, the result is wrong, but changes the size, so that the next call corrects it.
+func (s *callSize) estimateOverhead(records int, took time.Duration) {
+	if records != s.lastRecords {
+		each := (took - s.lastTook) / time.Duration(records-s.lastRecords)
+		s.overhead = max(took-each*time.Duration(records), 0)
+	}
+	s.overhead = min(s.overhead, took, s.lastTook)
+	s.lastRecords, s.lastTook = records, took
 }

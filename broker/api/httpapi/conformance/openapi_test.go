@@ -280,6 +280,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "GET"+topic+"/backlog")
 	c.call(200, "GET"+topic+"/open-transactions")
 	c.call(200, "GET"+topic+"/keys?last=100&limit=3")
+	c.call(200, "GET"+topic+"/newest?limit=3")
 	c.list("GET"+queue+"/messages?state=any", "messages")
 	c.list("GET"+queue, "partitions")
 	c.list("GET"+topic+"/queues", "queues")
