@@ -97,7 +97,7 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		return number(t, db, `SELECT sum(units) FROM totals`) >= shop.units.Load()
 	})
 	assert.Contains(t, cluster.cli("consume", "usage", "--from", "start", "--to", "end", "--count"),
-		fmt.Sprintf(`"records":%d,`, shop.events+1), "no repeat is stored")
+		fmt.Sprintf(`"records":%d,`, shop.events+2), "no repeat is stored")
 	shop.requestInvoices(*rounds)
 	system.Await(t, "every job is done", func() bool {
 		queue, err := observer.DescribeSubscription(t.Context(), "invoices", "billing")

@@ -133,6 +133,9 @@ var outdatedTests = []string{
 	"test_a_handler_sees_the_header_that_the_filter_has_read",
 	"test_a_new_filter_warns_of_the_backlog_and_can_be_applied_to_it",
 	"a new filter is applied to the backlog, and a handler sees the header that it has read",
+
+	// It compares a whole result, which has the further field waiting.
+	"rewindQueue previews and replays",
 }
 
 // skipOutdatedTests disables those tests in the checked-out clients.
