@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -159,7 +160,7 @@ func (m *Member) send() {
 // nextRequest builds the next COMMIT, or returns nil if none can be sent now. A request has one topic and one set of
 // flags, so it takes the pending commits that match the oldest one. The caller holds mu.
 func (m *Member) nextRequest() *commitRequest {
-	if m.sendConn == nil || m.commitsInFlight >= maxCommitsInFlight || m.dirty.Len() == 0 || m.commitAt > m.now() {
+	if m.sendConn == nil || m.commitsInFlight >= maxCommitsInFlight || m.dirty.Len() == 0 || m.commitDue() > m.now() {
 		return nil
 	}
 	r := m.newRequest()
@@ -192,7 +193,21 @@ func (m *Member) nextRequest() *commitRequest {
 	}
 	r.buf = r.msg.AppendTo(r.buf[:0])
 	m.commitsInFlight++
+	if m.cfg.commitPause > 0 && m.dirty.Len() == 0 {
+		m.pausedUntil = m.now() + int64(m.cfg.commitPause)
+		concurrent.Wake(m.wake) // run times the end of the pause
+	}
 	return r
+}
+
+// commitDue returns the earliest time for the next COMMIT. Only commits for which nothing waits keep the pause. The
+// caller holds mu.
+func (m *Member) commitDue() int64 {
+	handsOver := m.leaving || m.goAway || len(m.ending) > 0
+	if handsOver || slices.ContainsFunc(m.dirty.All(), func(c *claim) bool { return len(c.waits) > 0 }) {
+		return m.commitAt
+	}
+	return max(m.commitAt, m.pausedUntil)
 }
 
 // commitFlags returns CommitMonotonic for a claim's next commit, unless the program is moving its offset back. The

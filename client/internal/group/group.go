@@ -15,17 +15,18 @@ import (
 
 // Config configures a group member.
 type Config struct {
-	Group    string
-	Topics   []string
-	From     protocol.Position   // start of partitions without a committed offset
-	Instance string              // static membership; empty = none
-	Patient  bool                // the coordinator waits for the member to release a partition
-	Manual   bool                // no automatic commits
-	Credit   int                 // bytes that the broker may send ahead
-	Drain    time.Duration       // time limit for leaving
-	Session  time.Duration       // requested session timeout; 0 = the broker's default
-	Hold     time.Duration       // how long the loop may hold a batch without progress; 0 = forever
-	Stops    map[string][]uint64 // by topic and partition: the offsets at which reading stops
+	Group       string
+	Topics      []string
+	From        protocol.Position   // start of partitions without a committed offset
+	Instance    string              // static membership; empty = none
+	Patient     bool                // the coordinator waits for the member to release a partition
+	Manual      bool                // no automatic commits
+	Credit      int                 // bytes that the broker may send ahead
+	commitPause time.Duration       // between automatic commits
+	Drain       time.Duration       // time limit for leaving
+	Session     time.Duration       // requested session timeout; 0 = the broker's default
+	Hold        time.Duration       // how long the loop may hold a batch without progress; 0 = forever
+	Stops       map[string][]uint64 // by topic and partition: the offsets at which reading stops
 
 	// Load returns the offset that the application has stored for a partition; see client.ResumeFrom. It may be nil.
 	Load func(ctx context.Context, topic string, partition uint32, key string) (uint64, error)

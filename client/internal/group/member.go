@@ -101,6 +101,7 @@ type Member struct {
 	dirty           wire.Fifo[*claim] // claims with a commit to send
 	commitsInFlight int               // unanswered COMMIT requests
 	commitAt        int64             // earliest time for the next COMMIT, after a retriable refusal
+	pausedUntil     int64             // end of Config.commitPause
 	unansweredSince int64             // when the oldest unanswered GROUP_JOIN or heartbeat was sent; 0 = none
 	heartbeatFenced bool              // a heartbeat was fenced, so the member must rejoin
 	failuresChanged bool              // a record has begun or ceased to hold up a claim
@@ -471,6 +472,9 @@ func (m *Member) step() (due int64) {
 	}
 	if m.dirty.Len() > 0 && m.commitAt > now {
 		due = min(due, m.commitAt)
+	}
+	if m.pausedUntil > now {
+		due = min(due, m.pausedUntil)
 	}
 	if m.heartbeatFenced || len(m.losses) > 0 || len(m.released) > 0 { // work has come up during this step
 		due = now

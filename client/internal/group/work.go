@@ -22,6 +22,10 @@ const (
 	maxCallRecords = 10_000
 	maxCallBytes   = 4 << 20 // after decompression; a call ends with the record that reaches it
 
+	// commitPause is the least time between automatic commits. Each costs the broker a flush, for which publishes
+	// would wait, and a handler that keeps up is called for almost every message.
+	commitPause = 100 * time.Millisecond
+
 	// drainTimeout is how long the running call keeps its context after a stop.
 	drainTimeout = 30 * time.Second
 )
@@ -85,7 +89,9 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, en
 	if ctx.Err() != nil {
 		return nil
 	}
-	m := start(peer, cfg)
+	paced := *cfg
+	paced.commitPause = commitPause
+	m := start(peer, &paced)
 	entered(m)
 	defer left(m)
 	defer m.shutdown()
