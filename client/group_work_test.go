@@ -681,3 +681,37 @@ func TestGroupWorkEndsWhenItsClientIsClosed(t *testing.T) {
 		require.ErrorIs(t, w.stop(), client.ErrClosed)
 	})
 }
+
+func TestGroupWorkSpacesItsCallsWhileItKeepsUp(t *testing.T) {
+	const messages = 200 // one in each millisecond
+	for took, wantCalls := range map[time.Duration]int{0: messages, 500 * time.Microsecond: messages / 2} {
+		runSubtest(t, took.String(), func(t *testing.T) {
+			c, _ := loggedClient(t, 1)
+			w := startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+				time.Sleep(took)
+				return nil
+			})
+			testenv.Sleep(10 * time.Second)
+			sendSingly(t, c, 1, messages)
+			testenv.Sleep(time.Second)
+			w.requireHandled(t, messages)
+			require.InDelta(t, wantCalls, len(w.takeCalls()), 2)
+		})
+	}
+}
+
+func TestGroupWorkPausesBetweenCommitsAndCommitsAtAStop(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		w := startGroupWork(t, joinGroup(t, c), acceptRecords)
+		testenv.Sleep(10 * time.Second)
+		sendSingly(t, c, 1, 20)
+		require.Equal(t, []uint64{1}, committedOffsets(t, c))
+		testenv.Sleep(100 * time.Millisecond)
+		require.Equal(t, []uint64{20}, committedOffsets(t, c), "the end of the pause needs no further record")
+
+		sendSingly(t, c, 1, 5)
+		require.NoError(t, w.stop())
+		require.Equal(t, []uint64{25}, committedOffsets(t, c))
+	})
+}

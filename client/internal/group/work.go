@@ -22,6 +22,11 @@ const (
 	maxCallRecords = 10_000
 	maxCallBytes   = 4 << 20 // after decompression; a call ends with the record that reaches it
 
+	// A member that has caught up starts a call at most every callSpacing, or every spacingPerCall times the last one's
+	// duration if that is less. Otherwise it would keep its database busy with a transaction for each record.
+	callSpacing    = 2 * time.Millisecond
+	spacingPerCall = 5
+
 	// commitPause is the least time between automatic commits. Each costs the broker a flush, for which publishes
 	// would wait, and a handler that keeps up is called for almost every message.
 	commitPause = 100 * time.Millisecond
@@ -66,13 +71,15 @@ type worker struct {
 	base    context.Context // parent of the handlers' contexts
 	running context.Context // ends at the stop
 
-	size       callSize
-	shared     pacer         // of the calls of claims without trouble
-	retries    pacer         // of the other calls
-	patience   time.Duration // see slowRetries
-	retryFirst bool          // the two kinds take turns
-	turns      uint64
-	ready      []*claim // those with something to take, the longest unserved first
+	size        callSize
+	shared      pacer         // of the calls of claims without trouble
+	retries     pacer         // of the other calls
+	patience    time.Duration // see slowRetries
+	retryFirst  bool          // the two kinds take turns
+	turns       uint64
+	behind      bool     // one of ready has more records than have arrived, or than the last call could take
+	spacedUntil int64    // see callSpacing
+	ready       []*claim // those with something to take, the longest unserved first
 
 	// The current call.
 	shares  []share
@@ -138,6 +145,9 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 		return 0, err
 	}
 	now := w.m.now()
+	if len(w.ready) > 0 && !w.behind && now < w.spacedUntil {
+		return time.Duration(w.spacedUntil - now), nil
+	}
 	w.retryFirst = !w.retryFirst
 	for _, retry := range [...]bool{w.retryFirst, !w.retryFirst} {
 		for _, c := range w.ready {
@@ -168,11 +178,12 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 func (w *worker) findReady() error {
 	m := w.m
 	clear(w.ready)
-	w.ready = w.ready[:0]
+	w.ready, w.behind = w.ready[:0], false
 	m.mu.Lock()
 	for _, c := range m.order {
 		if c.phase == held && c.pending() {
 			w.ready = append(w.ready, c)
+			w.behind = w.behind || c.behind || c.rest != nil
 		}
 	}
 	err := m.ended()
@@ -312,7 +323,9 @@ func (w *worker) run(ctx context.Context, first wire.Record) {
 	err := queue.Call(ctx, w.handler, records)
 	switch {
 	case err == nil:
-		w.size.adapt(len(records), time.Duration(m.now()-began), m.cfg.Hold)
+		took := time.Duration(m.now() - began)
+		w.size.adapt(len(records), took, m.cfg.Hold)
+		w.spacedUntil = began + int64(min(spacingPerCall*took, callSpacing))
 		w.succeed()
 	case w.running.Err() != nil && errors.Is(err, w.running.Err()) && ctx.Err() == nil:
 		// The handler has used the context of Work, and the stop is no fault of the records.
