@@ -74,11 +74,18 @@ export function tableRow(columns, item, detail) {
   return row;
 }
 
+// revealCutText makes the whole text of a cell its tooltip, if the cell is too narrow for it.
+function revealCutText({ target }) {
+  const cell = target.closest('td, .line');
+  if (cell && cell.scrollWidth > cell.clientWidth) cell.title = cell.textContent;
+}
+
 // table shows items, or the text none if there are no items and it is given.
 export function table(columns, items, none, detail) {
   if (items.length === 0 && none) return empty(none);
   const head = h('tr', {}, detail && h('th', { 'aria-label': 'Details' }), columns.map(([title, , kind = '']) => h(`th.${kind}`, { scope: 'col' }, title)));
-  return h('div.scroll', {}, h('table', {}, h('thead', {}, head), h('tbody', {}, items.map(item => tableRow(columns, item, detail)))));
+  const body = h('tbody', { onmouseover: revealCutText }, items.map(item => tableRow(columns, item, detail)));
+  return h('div.scroll', {}, h('table', {}, h('thead', {}, head), body));
 }
 
 // field is a labelled input. multiline makes it a text area, and choices a select of [value, text, disabled] entries.

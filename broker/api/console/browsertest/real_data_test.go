@@ -25,10 +25,21 @@ const unreadable = `(wanted => {
 		return at >= 0 && isShown(node, at) && isShown(node, at + text.length - 1);
 	}));
 	scrollTo(0, 0);
-	const wide = [document.documentElement, ...document.querySelectorAll('.scroll, .tabs, .card')]
+	const wide = [document.documentElement, ...document.querySelectorAll('.scroll, .tabs, .card, dialog')]
 		.filter(e => e.scrollWidth > e.clientWidth);
 	return [...hidden, ...wide.map(e => 'too wide: ' + e.innerText.slice(0, 60))];
 })(%s)`
+
+// assertFits checks that nothing is unreadable on a phone or a laptop.
+func (b *browser) assertFits(name, wanted string) {
+	b.t.Helper()
+	for _, size := range [][2]int{{390, 1500}, {1280, 1000}} {
+		b.call("Emulation.setDeviceMetricsOverride",
+			params{"width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": false}, nil)
+		assert.Equal(b.t, "[]", string(b.until(unreadable, wanted)), "%s at %d pixels", name, size[0])
+		b.screenshot(fmt.Sprint(name, "-", size[0]))
+	}
+}
 
 func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 	nodes := startNodes(t, "127.0.0.1:0")
@@ -84,12 +95,7 @@ func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 	} {
 		b.open(page.path)
 		b.seeNo("main [role=alert]", "") // a page recovers by itself once the partitions have new leaders
-		for _, size := range [][2]int{{390, 1500}, {1280, 1000}} {
-			b.call("Emulation.setDeviceMetricsOverride",
-				params{"width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": false}, nil)
-			assert.Equal(t, "[]", string(b.until(unreadable, page.wanted)), "%s at %d pixels", page.name, size[0])
-			b.screenshot(fmt.Sprint("real-", page.name, "-", size[0]))
-		}
+		b.assertFits("real-"+page.name, page.wanted)
 	}
 
 	b.open(billingPage + "/dead-letters")

@@ -57,7 +57,8 @@ async function seek(view, name) {
 
 function failingRecords({ failing, partitions_failing: total }) {
   const columns = [['Record', r => traceLink(`${r.topic}/${r.partition}@${r.offset}`)], ['Attempts', r => count(r.attempts), 'number'],
-    ['Since', r => relative(r.since), 'number'], ['Error', r => (r.error ? mono(r.error) : muted('not shown')), 'wide']];
+    ['Since', r => relative(r.since), 'number'],
+    ['Error', r => (r.error ? mono(r.error) : muted('not shown')), 'wide.wrap']];
   return failing && card(plural(total, 'failing record'), table(columns, failing));
 }
 

@@ -2,13 +2,13 @@
 import { withQuery } from '../api.js';
 import { card, h, link, table } from '../dom.js';
 import { count, relative, time } from '../format.js';
-import { traceLink } from '../message.js';
+import { addressText, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
 
 // openFlowList refreshes only on request, because each page reads the queue's backlog.
 export function openFlowList(view, target, queue) {
   const columns = [
-    ['Current job', f => link(withQuery('/job', { queue, address: f.job }), f.job)],
+    ['Current job', f => link(withQuery('/job', { queue, address: f.job }), addressText(f.job))],
     ['Type', f => f.type, 'wide'],
     ['First job', f => traceLink(f.first)],
     ['Started', f => h('span', { title: time(f.started) }, relative(f.started))],

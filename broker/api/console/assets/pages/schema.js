@@ -66,11 +66,11 @@ export function schemaView(view, name, denied) {
     const set = button('Set schema', () => setSchema(view, name, s), { kind: 'primary', denied });
     if (!s) return card('Schema', empty('The topic has no schema, and accepts any value.'), set);
     const versions = Array.from({ length: s.latest - s.oldest + 1 }, (_, i) => s.latest - i);
-    return card(`Version ${s.version}`, [
+    return card(`Version ${s.version}`, h('div.pad.content', {},
       facts([['Mode', badge(s.mode, s.mode === 'warn' ? 'warn' : 'good')], ['Set', relative(s.created)],
         s.version === s.latest ? ['Violations', atLeast(unavailable, count(s.violations))] : ['Replaced by', `version ${s.latest}`],
         ['Versions', versions.map(n => [n === s.version ? n : link(view.href({ version: n }), n), ' '])]]),
       h('pre', {}, indent(s.text)),
-    ], set, button('Remove schema', () => removeSchema(view, name), { kind: 'danger', denied }));
+    ), set, button('Remove schema', () => removeSchema(view, name), { kind: 'danger', denied }));
   });
 }

@@ -4,7 +4,7 @@ import { badge, card, muted, table } from '../dom.js';
 import { count, relative } from '../format.js';
 import { omitted, orUnknown } from '../partial.js';
 
-const columns = [['Partition', t => t.partition], ['Transactional ID', t => t.id ?? muted('not shown'), 'wide'],
+const columns = [['Partition', t => t.partition], ['Transactional ID', t => t.id ?? muted('not shown'), 'wide.wrap'],
   ['State', t => (t.in_doubt ? badge('in doubt', 'bad') : badge('open', 'accent'))], ['Began', t => relative(t.began), 'number'],
   ['Readers wait at', t => count(t.offset), 'number'], ['Others open', t => count(t.others), 'number']];
 
