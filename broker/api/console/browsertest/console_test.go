@@ -341,7 +341,7 @@ func restart(t *testing.T, b *browser, server *broker) {
 	server.start()
 	publish(t, server.Client, client.Message{Topic: "payments", Value: []byte("after")})
 	b.see("td", "after")
-	b.see(".tiles", "Messages2")
+	b.see(".tiles", "Messages, at most2")
 	b.seeNo("#offline", "")
 	b.until(`document.querySelectorAll('tbody tr').length === 2`)
 

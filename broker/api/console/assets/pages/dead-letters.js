@@ -1,6 +1,8 @@
 // Dead letters, grouped by reason.
 import { getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, h, heading, link, mono, note, notify, stack, table } from '../dom.js';
+import {
+  actions, ask, badge, button, card, facts, field, h, heading, link, mono, note, notify, stack, table,
+} from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { headerField, keyColumn } from '../headers.js';
 import { content, errorLine, errorText, outcomeCell, traceLink } from '../message.js';
@@ -12,6 +14,14 @@ const verbs = {
   redrive: ['Redrive', 'will return, each to the queue or group that failed it', 'Redrove'],
   drop: ['Drop', 'will be discarded', 'Dropped'],
 };
+
+// scopeOf says which letters a filter selects. It always names the error, because the page may list the letters of
+// one error while the action is for all.
+function scopeOf({ letters, pattern, queue, group, contains, match }) {
+  if (letters) return undefined;
+  const error = pattern ? mono(pattern) : 'any';
+  return facts([['Error', error], ['Queue', queue], ['Group', group], ['Contains', contains], ['Header', match]]);
+}
 
 // moveLetters redrives or drops the letters that filter selects, after showing their number. Letters that die while
 // the dialog is open are left alone.
@@ -25,6 +35,7 @@ export async function moveLetters(view, topic, verb, filter) {
     title: `${confirm} dead letters`, confirm, danger: true,
     body: stack([
       note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
+      scopeOf(filter),
       cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
       refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]]),
     submit: () => send('POST', target, { ...filter, all: true, until: newest, limit: selected }),
@@ -54,8 +65,11 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, group, contains, match, ...filter() }), { denied }),
     button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, group, contains, match, ...filter() }), { kind: 'danger', denied }));
   const failedIn = ({ queues = [], groups = [] }) => [...queues.map(queueLink), ...groups.map(groupLink)].map((name, i) => [i > 0 && ', ', name]);
+  const errorLink = r => link(view.href({ pattern: r.filter, after: undefined }),
+    h('div.mono.outcome', { title: r.error, 'aria-current': r.filter === pattern && 'true' },
+      errorLine(r) || 'none given'));
   const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
-    ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), h('div.mono.outcome', { title: r.error }, errorLine(r) || 'none given')), 'wide'],
+    ['Error', errorLink, 'wide'],
     ['Queue', failedIn, 'brief.wrap'], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const failure = d => [d.flow_cancelled && [badge('cancelled', 'warn'), ' '], errorText(d) || mono(d.reason)];
   const origin = d => [traceLink(d.origin || d.dead_letter), ' ',
@@ -81,9 +95,11 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     if (others?.length) return `No dead letter of ${queue} matches. Queues with dead letters include ${others.join(', ')}.`;
     return contains || match || group ? 'No dead letter matches.' : 'There are no dead letters.';
   };
+  // A new search may not find the selected error, which would then hide all its matches.
+  const clearsPattern = h('input', { type: 'hidden', name: 'pattern' });
   return [
     view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), headerField(view), !ownQueue && field('Queue', 'queue', { value: queue }),
-      !ownQueue && field('Group', 'group', { value: group })),
+      !ownQueue && field('Group', 'group', { value: group }), clearsPattern),
     view.live(30, loadReasons, list => [omitted(list),
       card(`${plural(list.total, searches ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
         table(reasons, list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), searches ? ' all matches' : ' all'))]),

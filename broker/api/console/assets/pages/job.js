@@ -3,7 +3,7 @@ import { path, send, withQuery } from '../api.js';
 import { ask, badge, button, card, empty, facts, field, fill, h, heading, link, mono, note, notify } from '../dom.js';
 import { bytes, count, parseAddress, plural, time } from '../format.js';
 import { traceLink, valueViewer } from '../message.js';
-import { jobLink, jobQuery, position, queuePath, stateTones } from '../queue.js';
+import { jobLink, jobName, jobQuery, position, queuePath, stateTones } from '../queue.js';
 import { flowCard, flowLoader, isRunning } from './flow.js';
 
 // jobResult shows a job's result. A large one is loaded on request.
@@ -49,7 +49,8 @@ function cancelButton(view, job, lacks) {
   const noun = job.continued ? 'flow' : 'job';
   const cancel = async () => {
     const after = await ask({
-      title: `Cancel ${noun}`, confirm: `Cancel ${noun}`, danger: true, body: note(cancelEffect(job), 'warn'),
+      title: `Cancel the ${noun} ${jobName(job)}`, confirm: `Cancel ${noun}`, danger: true,
+      body: note(cancelEffect(job), 'warn'),
       submit: () => send('POST', `${queuePath(job)}/job/cancel`, jobQuery(job)),
     });
     if (!after) return;

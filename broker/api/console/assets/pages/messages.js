@@ -67,7 +67,7 @@ function foundMessages(view, topic, detail) {
   return view.live(0, load, ({ messages, cursor, more, ...outage }) => {
     const none = more ? 'No match in this part of the topic. The next page continues the search.'
       : orUnknown(outage, 'No message matches.');
-    const title = plural(messages.length, 'message');
+    const title = `${plural(messages.length, 'message')}${messages.length > 1 ? ', oldest first' : ''}`;
     const links = view.pager(more && cursor);
     return [omitted(outage), messageCard(view, title, messages.toSorted(byTime), none, detail, links)];
   });

@@ -20,7 +20,8 @@ const definition = ({ cron, zone, missed, lane, key, key_base64, value, value_ba
 
 // edit sends only the fields that the user changed on top of the current definition, so that binary data, line ends and
 // the changes of others survive.
-async function edit(view, target) {
+async function edit(view, s) {
+  const target = targetOf(s);
   const before = definition(await view.get(target));
   const textField = (label, name, options) => (before[`${name}_base64`] === undefined
     ? field(label, name, { value: before[name] ?? '', ...options })
@@ -35,7 +36,8 @@ async function edit(view, target) {
     return () => (control.value === first ? {} : { [control.name]: control.name === 'key' ? control.value || undefined : valueOf(control) });
   });
   return ask({
-    title: 'Edit the schedule', confirm: 'Save', body: [body, muted('Its headers and a pause are kept. A change makes you its owner.')],
+    title: `Edit ${s.name} of ${s.topic}`, confirm: 'Save',
+    body: [body, muted('Its headers and a pause are kept. A change makes you its owner.')],
     submit: async () => (await send('PUT', target, Object.assign(definition(await view.get(target)), ...changed.map(of => of())))).schedule,
   });
 }
@@ -85,7 +87,7 @@ export async function schedulesPage(view) {
     const denied = rights.get(s.topic)?.('topic', 'write');
     const deniedMessage = denied ?? (hasMessage(s) ? undefined : 'read');
     return actions(button(s.paused ? 'Resume' : 'Pause', change(s, () => send('POST', `${targetOf(s)}/${s.paused ? 'resume' : 'pause'}`, {})), { denied }),
-      button('Edit', change(s, () => edit(view, targetOf(s))), { denied: deniedMessage }),
+      button('Edit', change(s, () => edit(view, s)), { denied: deniedMessage }),
       button('Run now', () => runNow(s), { denied: deniedMessage }));
   };
   const columns = [['Schedule', s => s.name, 'brief.wrap'], ['Topic', s => link(path`/topics/${s.topic}`, s.topic), 'brief'], ['When', s => [mono(s.cron), ' ', !s.cron.startsWith('@every') && muted(s.zone)], 'wide'],

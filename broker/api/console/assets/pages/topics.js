@@ -14,6 +14,9 @@ import { schemaView } from './schema.js';
 import { settingsTable } from './settings.js';
 import { transactionList } from './transactions.js';
 
+// The broker counts offsets, which include aborted messages and those that compaction has removed.
+const messagesLabel = 'Messages, at most';
+
 async function createTopic(view) {
   const topic = await ask({
     title: 'Create a topic', confirm: 'Create',
@@ -29,7 +32,8 @@ export async function topicsPage(view) {
   const { contains, sort, after } = view.query;
   const figure = (list, t, text) => atLeast(list.unavailable?.some(u => u.topic === t.name), text);
   const columns = list => [['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Partitions', t => count(t.partitions), 'number'],
-    ['Messages', t => figure(list, t, count(t.messages)), 'number'], ['Size', t => figure(list, t, bytes(t.bytes)), 'number']];
+    [messagesLabel, t => figure(list, t, count(t.messages)), 'number'],
+    ['Size', t => figure(list, t, bytes(t.bytes)), 'number']];
   return [
     heading('Topics', [], button('Create topic', () => createTopic(view), { kind: 'primary', denied: lacks('topic', 'create') })),
     view.filters('Search', field('Name contains', 'contains', { value: contains }),
@@ -97,8 +101,8 @@ async function deleteTopic(view, name) {
 function partitionList(view, name) {
   const columns = [['Partition', p => link(path`/topics/${name}?partition=${p.partition}`, p.partition)],
     ['State', p => badge(p.state, p.state === 'ok' ? 'good' : 'bad')], ['Start', p => count(p.start), 'number'], ['End', p => count(p.end), 'number'],
-    ['Messages', p => count(p.end - p.start), 'number'], ['Size', p => bytes(p.bytes), 'number'], ['Segments', p => count(p.segments), 'number'],
-    ['Last append', p => relative(p.newest), 'number']];
+    [messagesLabel, p => count(p.end - p.start), 'number'], ['Size', p => bytes(p.bytes), 'number'],
+    ['Segments', p => count(p.segments), 'number'], ['Last append', p => relative(p.newest), 'number']];
   const known = columns.map(([title, cell, kind]) => [title, p => (kind === 'number' && unreadable(p) ? '–' : cell(p)), kind]);
   const ofCompaction = x => x.by.startsWith('compaction');
   const holder = x => {
@@ -134,7 +138,8 @@ export async function topicPage(view, name, tab = '') {
   const summary = async () => {
     const t = await view.get(target);
     const { unavailable } = outageOf(t);
-    return [['Messages', atLeast(unavailable, count(t.messages))], ['Size', atLeast(unavailable, bytes(t.bytes))], ['Partitions', count(t.partitions.length)],
+    return [[unavailable ? 'Messages' : messagesLabel, atLeast(unavailable, count(t.messages))],
+      ['Size', atLeast(unavailable, bytes(t.bytes))], ['Partitions', count(t.partitions.length)],
       ['Retention', t.settings.retention], ['Durability', t.settings.durability]];
   };
   return [
