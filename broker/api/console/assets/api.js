@@ -48,7 +48,8 @@ const decoded = ({ text }) => (text ? JSON.parse(text) : null);
 
 export const get = (target, query, signal) => request('GET', target, { query, signal }).then(decoded);
 
-export const send = (method, target, body) => request(method, target, { body: body && JSON.stringify(body), changes: !body?.preview }).then(decoded);
+export const send = (method, target, body, { changes = !body?.preview, signal } = {}) =>
+  request(method, target, { body: body && JSON.stringify(body), changes, signal }).then(decoded);
 
 // bound returns a send that affects only what exists now. Call it before reading what the user is asked to confirm.
 export async function bound(operation, topic, name) {

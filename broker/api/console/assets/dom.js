@@ -191,17 +191,21 @@ export function copyButton(label, text) {
 
 // ask shows a dialog. submit gets the form's values; an error that it throws is shown, and the dialog stays open.
 // While submit runs, nothing closes the dialog, because a request that was sent cannot be taken back.
+// A readOnly dialog changes nothing, so it can always be closed. That aborts the signal which submit also gets.
 // ask resolves to the result of submit, or to undefined if the user cancels.
-export function ask({ title, body, confirm, danger, submit }) {
+export function ask({ title, body, confirm, danger, readOnly, submit }) {
   const { promise, resolve } = Promise.withResolvers();
+  const lifetime = new AbortController();
   const finish = result => {
+    lifetime.abort();
     dialog.close();
     dialog.remove();
     resolve(result);
   };
-  const keepOpen = event => controls.disabled && event.preventDefault();
+  const keepOpen = event => cancel.disabled && event.preventDefault();
   const setWaiting = waiting => {
-    controls.disabled = waiting;
+    controls.disabled = accept.disabled = waiting;
+    cancel.disabled = waiting && !readOnly;
     progress.textContent = waiting ? 'Waiting for the broker…' : '';
     if (waiting) addEventListener('beforeunload', keepOpen);
     else removeEventListener('beforeunload', keepOpen);
@@ -214,7 +218,7 @@ export function ask({ title, body, confirm, danger, submit }) {
     fill(failure);
     setWaiting(true);
     try {
-      const result = await submit(values);
+      const result = await submit(values, lifetime.signal);
       setWaiting(false);
       finish(result ?? true);
     } catch (error) {
@@ -225,15 +229,16 @@ export function ask({ title, body, confirm, danger, submit }) {
     }
   };
   // A second Escape and a change of the page close a dialog without asking.
-  const onclose = () => (controls.disabled ? dialog.showModal() : finish());
+  const onclose = () => (cancel.disabled ? dialog.showModal() : finish());
 
   const failure = stack();
   const progress = h('span.muted', { role: 'status' });
   const cancel = h('button', { type: 'button', autofocus: danger, onclick: e => isRepeatedClick(e) || finish() }, 'Cancel');
   const accept = h(danger ? 'button.danger' : 'button.primary',
     { type: 'submit', onclick: e => isRepeatedClick(e) && e.preventDefault() }, confirm);
-  const controls = h('fieldset.stack', {}, h('h2', {}, title), body, failure, actions(progress, cancel, accept));
-  const dialog = h('dialog', { 'aria-label': title, oncancel: keepOpen, onclose }, h('form', { onsubmit }, controls));
+  const controls = h('fieldset.stack', {}, h('h2', {}, title), body, failure);
+  const form = h('form.stack', { onsubmit }, controls, actions(progress, cancel, accept));
+  const dialog = h('dialog', { 'aria-label': title, oncancel: keepOpen, onclose }, form);
   document.body.append(dialog);
   dialog.showModal();
   return promise;

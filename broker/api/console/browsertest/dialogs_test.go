@@ -46,7 +46,7 @@ func TestDialogs(t *testing.T) {
 	}{
 		{"slow request", slowRequest}, {"failing request", failingRequest}, {"second click", secondClick},
 		{"typed headers", typedHeaders}, {"line ends", lineEnds}, {"a letter's own message", lettersOwnMessage},
-		{"ticket", findByTicket}, {"missing queue", missingQueue},
+		{"ticket", findByTicket}, {"missing queue", missingQueue}, {"slow preview", slowPreview},
 	} {
 		t.Run(step.name, func(sub *testing.T) { b.t = sub; step.run(sub, b, server.Client) })
 	}
@@ -72,6 +72,25 @@ func slowRequest(t *testing.T, b *browser, c *client.Client) {
 	b.until(`(document.querySelector('dialog form').requestSubmit(), true)`)
 	require.Equal(t, "[1]", b.releaseRequests())
 	b.see("#notices", "Published as slow/0@0.")
+}
+
+func slowPreview(_ *testing.T, b *browser, _ *client.Client) {
+	for _, step := range []struct{ page, button, field, value, request string }{
+		{"/topics/" + billingTopic + "/schema", "Set schema", "schema", "{}", "/schema/check"},
+		{"/groups/" + billingGroup, "Seek", "to", "start", "/seek"},
+		{billingPage, "Rewind", "to", "start", "/rewind"},
+	} {
+		b.open(step.page)
+		b.click("main button", step.button)
+		b.see("dialog h2", "")
+		b.enter(step.field, step.value)
+		b.holdRequests(step.request)
+		b.click("dialog [type=submit]", "")
+		b.see("dialog [role=status]", "Waiting for the broker")
+		b.click("dialog button", "Cancel")
+		b.until(`!document.querySelector('dialog')`)
+		b.failRequests()
+	}
 }
 
 func failingRequest(t *testing.T, b *browser, c *client.Client) {

@@ -32,7 +32,7 @@ async function seek(view, name) {
   const target = path`/groups/${name}`;
   const { topics } = await view.get(target);
   const plan = await ask({
-    title: `Seek ${name}`, confirm: 'Preview',
+    title: `Seek ${name}`, confirm: 'Preview', readOnly: true,
     body: [field('Topic', 'topic', { choices: topics }), field('Partition', 'partition', { type: 'number', min: 0, placeholder: 'all' }),
       field('To', 'to', { required: true, help: `start, end, an offset, -15m or ${timeHelp}` })],
     submit: async form => {

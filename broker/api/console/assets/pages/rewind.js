@@ -9,7 +9,7 @@ const columns = [['Partition', p => p.partition], ['From offset', p => count(p.f
 export async function rewind(view, target) {
   const { name } = await view.get(target);
   const plan = await ask({
-    title: `Rewind ${name}`, confirm: 'Preview',
+    title: `Rewind ${name}`, confirm: 'Preview', readOnly: true,
     body: [field('To', 'to', { required: true, help: `start, an offset, -15m or ${timeHelp}` })],
     submit: async ({ to }) => {
       const sendBound = await boundAt('rewindQueue', target);

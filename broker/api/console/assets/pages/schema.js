@@ -21,12 +21,16 @@ const failureColumns = [['Message', f => (f.cron ? `schedule ${f.cron}` : `${f.p
 async function setSchema(view, name, current) {
   const target = path`/topics/${name}/schema`;
   const plan = await ask({
-    title: `Set the schema of ${name}`, confirm: 'Check',
+    title: `Set the schema of ${name}`, confirm: 'Check', readOnly: true,
     body: [field('JSON Schema', 'schema', { multiline: true, required: true, rows: 14, spellcheck: 'false', value: current && indent(current.text) }),
       field('Mode', 'mode', { value: current?.mode, choices: [['enforce', 'Enforce: refuse invalid messages'], ['warn', 'Warn: only count them']] })],
-    submit: async values => ({ values, check: await send('POST', `${target}/check`, { schema: values.schema }).catch(error => {
-      if (error.status !== 403) throw error;
-    }) }),
+    submit: async (values, signal) => {
+      const checking = send('POST', `${target}/check`, { schema: values.schema }, { changes: false, signal });
+      const check = await checking.catch(error => {
+        if (error.status !== 403) throw error;
+      });
+      return { values, check };
+    },
   });
   if (!plan) return;
   const { values, check } = plan;
