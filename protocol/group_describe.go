@@ -27,8 +27,7 @@ const (
 // meaningless.
 const LagUnreadable = ^uint64(0)
 
-// LagUnknownMillis as GroupOwnership.LagMillis means that the group never committed, or that its position cannot be
-// read.
+// LagUnknownMillis as GroupOwnership.LagMillis means that the message at the group's position cannot be read.
 const LagUnknownMillis = ^uint64(0)
 
 // GroupSummary is one group of a list.

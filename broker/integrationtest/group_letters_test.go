@@ -512,3 +512,15 @@ func TestAcceptingRemovedRecordsSkipsNoOther(t *testing.T) {
 		require.EqualValues(s, 3, s.groupActivity("totals").Failing[0].SkipTo)
 	})
 }
+
+func TestAFailingRecordShowsTheExceptionOfATraceback(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		s.publishValues("a", "bad")
+		frames := strings.Repeat("  File \"/srv/billing/totals.py\", line 12, in add\n    return rates[tenant]\n", 8)
+		traceback := errors.New("Traceback (most recent call last):\n" + frames + "KeyError: 'ann'")
+		w := s.workGroup("totals", "a", traceback)
+		defer w.stop()
+		require.Empty(s, w.take())
+		require.Equal(s, "KeyError: 'ann'", s.groupActivity("totals").Failing[0].Error)
+	})
+}

@@ -312,7 +312,7 @@ func TestGroupListAndDescribe(t *testing.T) {
 		require.Equal(t, uint32(2), d.Members[0].Owned)
 		require.Equal(t, []protocol.GroupOwnership{{Topic: "t", Epoch: 1, Owner: 5, Target: 5, Committed: 3, End: 3}}, d.Partitions)
 		require.NoError(t, d.Decode(p.must(p.call(protocol.OpGroupDescribe, 0, 0, "g", &protocol.GroupDescribe{Member: 5, Topic: "t", Partition: 1}))))
-		require.Equal(t, []protocol.GroupOwnership{{Topic: "t", Partition: 1, Epoch: 1, Owner: 5, Target: 5, Committed: protocol.NoStop, LagMillis: protocol.LagUnknownMillis}}, d.Partitions)
+		require.Equal(t, []protocol.GroupOwnership{{Topic: "t", Partition: 1, Epoch: 1, Owner: 5, Target: 5, Committed: protocol.NoStop}}, d.Partitions)
 		require.NoError(t, d.Decode(p.must(p.call(protocol.OpGroupDescribe, 0, 0, "alone", &protocol.GroupDescribe{}))))
 		require.Len(t, d.Partitions, 2, "every partition of a topic that the group reads")
 		require.Equal(t, uint64(2), d.Partitions[0].Lag)

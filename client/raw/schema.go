@@ -3,6 +3,7 @@ package raw
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 
@@ -40,17 +41,21 @@ func (c Client) CheckSchema(ctx context.Context, topic string, document []byte, 
 	if err != nil {
 		return check, err
 	}
-	info, err := c.DescribeTopic(ctx, topic)
+	// protocol.End stops before an open transaction, for which a read would wait.
+	ends, err := c.Offsets(ctx, topic, protocol.End)
 	if err != nil {
 		return check, err
 	}
-	share := shareOf(recent, info)
-	for n, p := range info.Partitions {
-		if p.End <= p.Start || recent == 0 {
+	share := shareOf(recent, ends)
+	for _, p := range ends {
+		if p.Status != protocol.OK {
+			return check, fmt.Errorf("client: check %s/%d: %w", topic, p.Partition, p.Status)
+		}
+		if p.Offset <= p.Start || recent == 0 {
 			continue
 		}
-		from := p.End - min(share, p.End-p.Start)
-		if err := c.checkPartition(ctx, &check, schema, protocol.Address{Topic: topic, Partition: uint32(n), Offset: from}, p.End); err != nil {
+		from := protocol.Address{Topic: topic, Partition: p.Partition, Offset: p.Offset - min(share, p.Offset-p.Start)}
+		if err := c.checkPartition(ctx, &check, schema, from, p.Offset); err != nil {
 			return check, err
 		}
 	}
@@ -67,10 +72,10 @@ func (c Client) CheckSchema(ctx context.Context, topic string, document []byte, 
 
 // shareOf returns the most messages to take from one partition so that all partitions together give total. Partitions
 // that have less than an equal share give all that they have, and the others make up for them.
-func shareOf(total uint64, info protocol.TopicInfo) uint64 {
+func shareOf(total uint64, ends []protocol.PartitionOffsets) uint64 {
 	var sizes []uint64
-	for _, p := range info.Partitions {
-		sizes = append(sizes, p.End-min(p.Start, p.End))
+	for _, p := range ends {
+		sizes = append(sizes, p.Offset-min(p.Start, p.Offset))
 	}
 	slices.Sort(sizes)
 	for i, size := range sizes {

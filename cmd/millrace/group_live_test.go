@@ -353,10 +353,9 @@ func TestLagIsCheckedAsMonitoringPluginsDo(t *testing.T) {
 		defer cancel()
 		idle := background(ctx, b, nil, "consume", "t", "-g", "never", "--exec", "exit 1")
 		require.Equal(t, cli.ExitRuntime, <-idle.code)
+		testenv.Sleep(2 * time.Minute)
 		got := talk(b, "", "check", "lag", "never", "--warn-age", "60")
-		require.Equal(t, cli.ExitCode(3), got.code)
-		require.Contains(t, got.stdout, "is unknown: the group has never committed there")
-		require.Equal(t, cli.ExitCode(2), talk(b, "", "check", "lag", "never", "--warn-age", "60", "--crit", "20").code, "what is bad counts more than what is not known")
+		require.Equal(t, cli.ExitCode(1), got.code, "a group that is stuck on its first message has an age: %s", got.stdout)
 	})
 }
 

@@ -381,6 +381,26 @@ func TestSchemaCheckReadsCompressedBatches(t *testing.T) {
 	})
 }
 
+func TestSchemaCheckDoesNotWaitForAnOpenTransaction(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		create(t, c, client.TopicPartitions(1))
+		require.NoError(t, send(t, producer(t, c), message("1")))
+		p, err := c.NewTransactionalProducer(t.Context(), "editor")
+		require.NoError(t, err)
+		defer p.Close(t.Context())
+		tx, err := p.Begin(t.Context())
+		require.NoError(t, err)
+		_, err = tx.Send(t.Context(), message("2"))
+		require.NoError(t, err)
+
+		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
+		require.NoError(t, err)
+		require.Equal(t, raw.SchemaCheck{Checked: 1}, check)
+		require.NoError(t, tx.Commit(t.Context()), "it has not timed out meanwhile")
+	})
+}
+
 func TestSchemaBytesOfAClusterAreLimited(t *testing.T) {
 	s := meta.New(meta.Genesis{Nodes: []meta.Node{{ID: 1}}, Topics: []*meta.Topic{{Name: "t", ID: 1},
 		{Name: "large", ID: 2, Schemas: schemawire.History{{Number: 1, Document: strings.Repeat(" ", 16<<20-len("true"))}}}}})

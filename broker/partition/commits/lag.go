@@ -15,19 +15,10 @@ type Lag struct {
 	Millis  uint64 // age of the first of those records; 0 without one; or protocol.LagUnknownMillis
 }
 
-// LagOf measures the lag of a committed offset at now, in ns since 1970. Millis is unknown for offset.None and for a
-// record that cannot be read.
-func LagOf(log *storage.Log, committed uint64, now int64) Lag {
-	l := Lag{End: log.Visible().Offset, Millis: protocol.LagUnknownMillis}
-	from := log.Start()
-	if committed != offset.None {
-		from = max(from, committed)
-	}
-	l.Records = l.End - min(from, l.End)
-	if committed != offset.None {
-		l.Millis = lagMillis(log, from, l.End, now)
-	}
-	return l
+// LagOf measures the lag of an offset at now, in ns since 1970. Millis is unknown for a record that cannot be read.
+func LagOf(log *storage.Log, next uint64, now int64) Lag {
+	from, end := max(log.Start(), next), log.Visible().Offset
+	return Lag{End: end, Records: end - min(from, end), Millis: lagMillis(log, from, end, now)}
 }
 
 // lagMillis returns a group's lag as a time: the age in ms of the first message in [from, end), the oldest that it has
@@ -73,12 +64,14 @@ func (c *Groups) Lag(committed uint64) (l Lag, err error) {
 }
 
 // lagOf measures the lag of a committed offset like LagOf, but from the partition's start. After a trim, that start can
-// be later than the first message that the log's files still hold, and the messages in between are no lag.
+// be later than the first message that the log's files still hold, and the messages in between are no lag. A group that
+// has never committed lags by all messages.
 func (c *Groups) lagOf(log *storage.Log, committed uint64, now int64) Lag {
-	start := c.partLog.Start()
-	l := LagOf(log, max(committed, start), now) // offset.None is the highest value
-	l.Records = min(l.Records, l.End-min(start, l.End))
-	return l
+	from := c.partLog.Start()
+	if committed != offset.None {
+		from = max(from, committed)
+	}
+	return LagOf(log, from, now)
 }
 
 // EachGroup calls f with the lag of each group that committed in the partition.

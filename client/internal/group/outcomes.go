@@ -56,7 +56,7 @@ func (m *Member) noteHoldUp(c *claim, offset uint64, attempts int, cause *holdUp
 		if cause.kind == protocol.FailingLetter { // it begins with the broker's refusal, which must stay whole
 			text = display.Clip(text, protocol.MaxFailingError)
 		}
-		text = queue.Shorten(text, protocol.MaxFailingError)
+		text = queue.Shorten(display.ErrorLine(text), protocol.MaxFailingError)
 		next = &failure{offset: offset, attempts: attempts, since: m.failingSince(c, offset), text: text}
 		next.kind, next.skipTo = cause.kind, cause.skipTo
 	}

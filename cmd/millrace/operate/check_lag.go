@@ -53,8 +53,8 @@ var CheckLag = cli.Command{
 		"at least one is required.\n" +
 		"# When the result is UNKNOWN\n" +
 		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does " +
-		"not answer within --timeout, a partition is unreadable, or an age threshold is given for a group that never " +
-		"committed in a topic with records. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
+		"not answer within --timeout, a partition is unreadable, or an age threshold is given and the group's next " +
+		"message cannot be read. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
 		"In a cluster, any unavailable partition may hold offsets of the group, so the result is UNKNOWN unless a " +
 		"threshold is met. Name the TOPIC to depend only on its partitions.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
@@ -239,7 +239,7 @@ func (l *limits) applyThresholds(v *verdict) {
 		v.state = stateUnknown
 	case v.unknown != "" && (l.warnAge.given || l.critAge.given):
 		v.state = stateUnknown
-		v.Problem = fmt.Sprintf("the age of %s is unknown: the group has never committed there", v.unknown)
+		v.Problem = fmt.Sprintf("the age of %s is unknown: the group's next message cannot be read", v.unknown)
 	}
 }
 

@@ -46,7 +46,7 @@ export async function topicsPage(view) {
 async function trimTopic(view, name) {
   const target = path`/topics/${name}/trim`;
   const plan = await ask({
-    title: `Trim ${name}`, confirm: 'Preview',
+    title: `Trim ${name}`, confirm: 'Preview', readOnly: true,
     body: field('Remove messages before', 'before', { required: true, help: `An offset, end, -7d or ${timeHelp}.` }),
     submit: async ({ before }) => {
       const sendBound = await bound('trimTopic', name);
