@@ -70,11 +70,6 @@ func TestBehaviorOnTheCommandLine(t *testing.T) {
 	})
 }
 
-func TestCostsOnTheCommandLine(t *testing.T) {
-	in := behavior.Interface{Driver: cliDriver{t.TempDir()}, Status: statusOnTheCommandLine}
-	behavior.Measure(t, behavior.Subject{Name: "cli", Interface: in})
-}
-
 // cliDriver runs the commands in this process. Only the commands of --exec are real processes.
 type cliDriver struct{ dir string }
 

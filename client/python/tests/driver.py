@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import json
+import logging
 import socketserver
 import sys
 import threading
@@ -75,6 +77,35 @@ def publish_each(urls: list[str], messages: list[Fields]) -> Results:
     return asyncio.run(gather(client.publish("t", b64decode(m["bytes"]), **m["options"]) for m in messages))
 
 
+@functools.cache
+def kept_client(*urls: str) -> millrace.Client:
+    return millrace.Client(urls, timeout=10)
+
+
+def consume(client: millrace.Client, a: Fields) -> None:
+    logging.disable(logging.WARNING)  # the other workers print no traceback for a failure either
+    numbers = itertools.count(1)
+    stop = threading.Event()
+
+    def handle(job: millrace.Job) -> object:
+        if next(numbers) == a["deliveries"]:
+            stop.set()
+        is_first = job.attempt == 1 and job.value != a["step"].encode()
+        return finish(a["end"]) if is_first else None
+
+    if a["size"]:
+        client.work_many("t", a["queue"], lambda jobs: [handle(job) for job in jobs], size=a["size"], stop=stop)
+    else:
+        client.work("t", a["queue"], handle, concurrency=a["concurrency"], stop=stop)
+
+
+def replay(client: millrace.Client, bytes_wanted: int) -> None:
+    for page in client.follow("t"):
+        bytes_wanted -= sum(len(m.value) for m in page.messages)
+        if bytes_wanted <= 0:
+            return
+
+
 def administer(client: millrace.Client, method: str, a: Fields) -> object:
     match method:
         case "ensure_topic":
@@ -109,7 +140,8 @@ class Call(socketserver.StreamRequestHandler):
         call = json.loads(self.rfile.readline())
         self.urls = call["urls"]
         try:
-            with millrace.Client(call["urls"], timeout=10) as client:
+            kept = contextlib.nullcontext(kept_client(*self.urls)) if call["keep"] else None
+            with kept or millrace.Client(self.urls, timeout=10) as client:
                 self.send(returned=self.run(client, call["method"], call["args"]))
         except millrace.MillraceError as error:
             self.send(error=str(error))
@@ -154,6 +186,10 @@ class Call(socketserver.StreamRequestHandler):
                 return asdict(client.status("t", a["queue"], job))
             case "work":
                 self.work(client, a)
+            case "consume":
+                consume(client, a)
+            case "replay":
+                replay(client, **a)
             case _:
                 return administer(client, method, a)
         return None

@@ -9,8 +9,9 @@ import { Batch, BatchError, Client, Dead, NoWorkerError, Release, RetryIn, Snooz
 interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number; match?: string; size?: number; wait?: number }
 interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number; max_attempts?: number } }
 interface End { job: number; verb: string; text: string; seconds: number; steps?: string[]; topic?: string }
+interface LoadArgs { queue: string; concurrency: number; size: number; deliveries: number; end: End; step: string }
 type Send = (event: object) => void;
-type Call = { urls: string[] } & (
+type Call = { urls: string[]; keep: boolean } & (
   | { method: 'publish' | 'schedule'; args: PublishArgs }
   | { method: 'publish_many'; args: { bulk: boolean; messages: PublishArgs[] } }
   | { method: 'wait_many'; args: { queue: string; jobs: Position[] } }
@@ -23,6 +24,8 @@ type Call = { urls: string[] } & (
   | { method: 'list_schedules' | 'delete_schedule'; args: { name: string } }
   | { method: 'await_reply'; args: { queue: string; job: Position } }
   | { method: 'work'; args: WorkArgs }
+  | { method: 'consume'; args: LoadArgs }
+  | { method: 'replay'; args: { bytes_wanted: number } }
 );
 
 function line({ partition, offset, key, value }: Message): object {
@@ -105,8 +108,35 @@ function work(client: Client, args: WorkArgs, lines: Interface, send: Send): Pro
   return client.workMany('t', args.queue, handler, { ...options, size: args.size, waitMs: (args.wait ?? 0) * 1000 });
 }
 
-async function run({ urls, method, args }: Call, lines: Interface, send: Send): Promise<unknown> {
-  const client = new Client({ urls, timeoutMs: 10_000 });
+function consume(client: Client, { queue, concurrency, size, deliveries, end, step }: LoadArgs): Promise<void> {
+  const stop = new AbortController();
+  const handle = (job: ActiveJob) => {
+    if (--deliveries === 0) stop.abort();
+    const isFirst = job.attempt === 1 && Buffer.from(job.value).toString() !== step;
+    return isFirst ? finish(end) : undefined;
+  };
+  if (size) return client.workMany('t', queue, set => set.map(handle), { size, signal: stop.signal });
+  return client.work('t', queue, handle, { concurrency, signal: stop.signal });
+}
+
+async function replay(client: Client, bytesWanted: number): Promise<void> {
+  for await (const page of client.follow('t')) {
+    for (const { value } of page.messages) bytesWanted -= value.length;
+    if (bytesWanted <= 0) return;
+  }
+}
+
+const keptClients = new Map<string, Client>();
+
+function clientFor(urls: string[], keep: boolean): Client {
+  const kept = keep ? keptClients.get(urls.join()) : undefined;
+  const client = kept ?? new Client({ urls, timeoutMs: 10_000 });
+  if (keep) keptClients.set(urls.join(), client);
+  return client;
+}
+
+async function run({ urls, keep, method, args }: Call, lines: Interface, send: Send): Promise<unknown> {
+  const client = clientFor(urls, keep);
   switch (method) {
     case 'publish':
       return client.publish('t', valueOf(args), optionsOf(args));
@@ -158,6 +188,10 @@ async function run({ urls, method, args }: Call, lines: Interface, send: Send): 
     }
     case 'work':
       return work(client, args, lines, send);
+    case 'consume':
+      return consume(client, args);
+    case 'replay':
+      return replay(client, args.bytes_wanted);
   }
 }
 

@@ -75,11 +75,6 @@ var lacking = map[behavior.Feature]string{
 	behavior.RetryDelay: "a visibility is whole seconds, and the queue's backoff follows it",
 }
 
-func TestCostsThroughSQS(t *testing.T) {
-	in := behavior.Interface{Driver: driver{}, Queue: "sqs", Lacks: lacking}
-	behavior.Measure(t, behavior.Subject{Name: "sqs", Speak: behavior.SQS, Interface: in})
-}
-
 // driver uses the Go SDK. The nil Driver stands for the features that SQS lacks.
 type driver struct{ behavior.Driver }
 
@@ -87,15 +82,8 @@ var queueURL = new("http://localhost/000000000000/" + behavior.Topic)
 
 // sdkFor returns a client of the first gateway that accepts a connection, as behind a load balancer.
 func sdkFor(e behavior.Endpoint) *sdk.Client {
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, _ string) (conn net.Conn, err error) {
-		for _, addr := range e.Addrs {
-			if conn, err = e.Dial(ctx, network, addr); err == nil {
-				break
-			}
-		}
-		return conn, err
-	}}
-	return sdk.New(sdk.Options{BaseEndpoint: new("http://localhost"), Region: "eu-west-1", HTTPClient: &http.Client{Transport: transport},
+	return sdk.New(sdk.Options{BaseEndpoint: new("http://localhost"), Region: "eu-west-1",
+		HTTPClient:  &http.Client{Transport: e.Transport()},
 		Credentials: credentials.NewStaticCredentialsProvider("KEY", secret, "")}, once)
 }
 

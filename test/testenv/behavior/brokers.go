@@ -73,7 +73,7 @@ func (s *standalone) start() {
 	s.started(0, s.node)
 }
 
-func (s *standalone) endpoint() Endpoint { return Endpoint{[]string{s.addr}, memnet.Dial} }
+func (s *standalone) endpoint() Endpoint { return Endpoint{Addrs: []string{s.addr}, Dial: memnet.Dial} }
 
 func (s *standalone) spread(int) {}
 

@@ -9,28 +9,46 @@ import (
 	"slices"
 	"testing"
 	"text/tabwriter"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestCostsInGoAndOverHTTP(t *testing.T) {
-	Measure(t, Subject{Name: "go", Interface: Interface{Driver: goDriver{}, Status: statusInGo, Handlers: true}})
-	Measure(t, Subject{Name: "http", Speak: HTTP, Interface: Interface{Driver: httpDriver{}, Status: statusOverHTTP}})
-}
-
-// measures are what rows are compared by. Amounts below the floor are mostly noise, and count as the floor.
+// measure is what rows are compared by. Amounts below the floor are mostly noise, and count as the floor.
 // Times are in nanoseconds.
-var measures = []struct {
+type measure struct {
 	name  string
 	floor float64
 	of    func(costRow) float64
-}{
-	{"server CPU", 10e6, func(r costRow) float64 { return float64(r.Servers.CPU) }},
-	{"all CPU", 10e6, func(r costRow) float64 { return float64(r.Servers.CPU + r.Client.CPU) }},
-	{"memory", 1, func(r costRow) float64 { return float64(r.Servers.Peak) }},
-	{"bytes read", 64 << 10, func(r costRow) float64 { return float64(r.Servers.Read) }},
-	{"requests", 20, func(r costRow) float64 { return float64(r.Requests) }},
 }
+
+var (
+	serverCPU = measure{"server CPU", 5e6, func(r costRow) float64 { return float64(r.Servers.CPU) }}
+	measures  = []measure{
+		serverCPU,
+		{"all CPU", 10e6, func(r costRow) float64 { return float64(r.Servers.CPU + r.Client.CPU) }},
+		{"memory", 1, func(r costRow) float64 { return float64(r.Servers.Peak) }},
+		{"bytes read", 64 << 10, func(r costRow) float64 { return float64(r.Servers.Read) }},
+		{"requests", 20, func(r costRow) float64 { return float64(r.Requests) }},
+	}
+)
+
+// ranking orders rows by their worst ratio to some others, and keeps those above a limit.
+type ranking struct {
+	title    string
+	limit    float64
+	measures []measure
+	compares func(r, base costRow) bool
+}
+
+// The first two rankings are verdicts, which should have no rows. A limit of 1.5 for growth leaves room for noise.
+var (
+	byGrowth = ranking{"grow faster than their input", 1.5, measures,
+		func(r, base costRow) bool { return r.Case.Scale != base.Case.Scale }}
+	byInterface = ranking{"cost the servers more than 5 times the CPU of the best interface", 5, []measure{serverCPU},
+		func(r, base costRow) bool { return r.Interface != base.Interface }}
+	byAnything = ranking{"were measured", -1, measures, func(costRow, costRow) bool { return true }}
+)
 
 // baseline names how base differs from r, if r should be compared with it. They must differ in one respect.
 func baseline(r, base costRow) (name string, comparable bool) {
@@ -63,22 +81,24 @@ type rankedRow struct {
 	what  string
 }
 
-func rank(rows []costRow) (ranked []rankedRow) {
+func (k ranking) rank(rows []costRow) (ranked []rankedRow) {
 	for _, r := range rows {
 		worst := rankedRow{costRow: r}
 		for _, base := range rows {
 			name, comparable := baseline(r, base)
-			if !comparable {
+			if !comparable || !k.compares(r, base) {
 				continue
 			}
 			growth := float64(r.Case.Scale) / float64(base.Case.Scale)
-			for _, m := range measures {
+			for _, m := range k.measures {
 				if ratio := max(m.of(r), m.floor) / max(m.of(base), m.floor) / growth; ratio > worst.ratio {
 					worst.ratio, worst.what = ratio, m.name+" / "+name
 				}
 			}
 		}
-		ranked = append(ranked, worst)
+		if worst.ratio > k.limit {
+			ranked = append(ranked, worst)
+		}
 	}
 	slices.SortStableFunc(ranked, func(a, b rankedRow) int { return cmp.Compare(b.ratio, a.ratio) })
 	return ranked
@@ -96,25 +116,47 @@ func TestReportOfCosts(t *testing.T) {
 		require.NoError(t, json.Unmarshal(line, &row))
 		rows = append(rows, row)
 	}
+	for _, k := range []ranking{byGrowth, byInterface, byAnything} {
+		ranked := k.rank(rows)
+		fmt.Printf("\n%d of %d rows %s\n", len(ranked), len(rows), k.title)
+		if len(ranked) > 0 {
+			require.NoError(t, printRows(ranked))
+		}
+	}
+}
+
+func printRows(rows []rankedRow) error {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "ratio\tof\toperation\tinterface\tcase\t"+
 		"server ms\tclient ms\tserver MiB\tclient MiB\tKiB read\trequests")
-	for _, r := range rank(rows) {
+	for _, r := range rows {
 		fmt.Fprintf(table, "%.1f\t%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\n", r.ratio, r.what, r.Operation, r.Interface,
 			r.Case, r.Servers.CPU.Milliseconds(), r.Client.CPU.Milliseconds(), r.Servers.Peak>>20, r.Client.Peak>>20,
 			r.Servers.Read>>10, r.Requests)
 	}
-	require.NoError(t, table.Flush())
+	return table.Flush()
 }
 
 func TestRowsAreRankedByTheirWorstRatio(t *testing.T) {
-	row := func(name string, partitions, scale int, requests uint64) costRow {
-		return costRow{Interface: name, Case: costCase{1, partitions, false, scale}, Requests: requests}
+	row := func(name string, partitions, scale int, requests uint64, cpu time.Duration) costRow {
+		c := costCase{1, partitions, false, scale}
+		return costRow{Interface: name, Case: c, Requests: requests, Servers: usage{CPU: cpu}}
 	}
-	rows := []costRow{row("go", 1, 1, 100), row("go", 1, 10, 2000), row("go", 64, 1, 300), row("http", 1, 1, 400)}
-	var got []string
-	for _, r := range rank(rows)[:3] {
-		got = append(got, fmt.Sprint(r.ratio, " ", r.what))
+	rows := []costRow{
+		row("go", 1, 1, 100, time.Second),
+		row("go", 1, 10, 2000, 10*time.Second),
+		row("go", 64, 1, 300, time.Second),
+		row("http", 1, 1, 700, 5*time.Second),
+		row("sqs", 1, 1, 100, 6*time.Second),
 	}
-	require.Equal(t, []string{"4 requests / go", "3 requests / 1 partition", "2 requests / 10 times x1"}, got)
+	ratios := func(k ranking) (texts []string) {
+		for _, r := range k.rank(rows) {
+			texts = append(texts, fmt.Sprint(r.ratio, " ", r.what))
+		}
+		return texts
+	}
+	require.Equal(t, []string{"2 requests / 10 times x1"}, ratios(byGrowth))
+	require.Equal(t, []string{"6 server CPU / go"}, ratios(byInterface))
+	worst := ratios(byAnything)[:3]
+	require.Equal(t, []string{"7 requests / go", "6 server CPU / go", "3 requests / 1 partition"}, worst)
 }

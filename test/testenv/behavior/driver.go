@@ -87,6 +87,8 @@ const Topic = "t"
 type Endpoint struct {
 	Addrs []string // of every node, running or not
 	Dial  func(ctx context.Context, network, addr string) (net.Conn, error)
+
+	kept *kept // nil = each call connects
 }
 
 // Feature is something that a case needs and an interface may lack.

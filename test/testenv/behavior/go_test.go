@@ -43,20 +43,17 @@ func TestBehaviorInGo(t *testing.T) {
 type goDriver struct{}
 
 func withClient(ctx context.Context, e Endpoint, use func(*client.Client) error) error {
-	c, err := client.Open(ctx, strings.Join(e.Addrs, ","), client.Dialer(e.Dial))
-	if err != nil {
-		return err
+	open := func() (*client.Client, error) {
+		return client.Open(ctx, strings.Join(e.Addrs, ","), client.Dialer(e.Dial))
 	}
-	return errors.Join(use(c), c.Close())
+	return Use(e, "client", open, (*client.Client).Close, use)
 }
 
 func withProducer(ctx context.Context, e Endpoint, use func(*client.Client, *client.Producer) error) error {
 	return withClient(ctx, e, func(c *client.Client) error {
-		p, err := c.NewProducer(client.DeliveryTimeout(5 * time.Second))
-		if err != nil {
-			return err
-		}
-		return errors.Join(use(c, p), p.Close(ctx))
+		open := func() (*client.Producer, error) { return c.NewProducer(client.DeliveryTimeout(5 * time.Second)) }
+		end := func(p *client.Producer) error { return p.Close(context.WithoutCancel(ctx)) }
+		return Use(e, "producer", open, end, func(p *client.Producer) error { return use(c, p) })
 	})
 }
 
@@ -64,7 +61,7 @@ func recordOf(r *client.Record) Record {
 	return Record{Partition: r.Partition, Offset: r.Offset, Key: string(r.Key), Value: string(r.Value)}
 }
 
-func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
+func messageInGo(m Message) client.Message {
 	message := client.Message{Topic: Topic, Value: []byte(m.Value), Lane: m.Lane, Delay: m.Delay, TTL: m.TTL, ID: m.ID}.WithMaxAttempts(m.MaxAttempts)
 	if m.Key != "" {
 		message.Key = []byte(m.Key)
@@ -75,8 +72,12 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 	if m.Header != "" {
 		message.SetHeader(HeaderName, []byte(m.Header))
 	}
+	return message
+}
+
+func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
 	err = withProducer(ctx, e, func(_ *client.Client, p *client.Producer) error {
-		ack, err := p.Send(ctx, message)
+		ack, err := p.Send(ctx, messageInGo(m))
 		r = Receipt{Partition: ack.Partition, Offset: ack.Offset, Ticket: ack.Ticket, Duplicate: ack.Duplicate}
 		return err
 	})

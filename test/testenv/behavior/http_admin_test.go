@@ -47,7 +47,7 @@ func (httpDriver) RedriveQueue(ctx context.Context, e Endpoint, queue string) er
 
 func (httpDriver) Schedules(ctx context.Context, e Endpoint) (names []string, err error) {
 	var page struct{ Schedules []struct{ Name string } }
-	err = request{method: "GET", path: topicPath + "/cron"}.call(ctx, e, &page)
+	err = request{method: "GET", path: topicPath + "/cron?limit=1000"}.call(ctx, e, &page)
 	for _, s := range page.Schedules {
 		names = append(names, s.Name)
 	}

@@ -95,14 +95,6 @@ func passing(err error) bool {
 
 // open sends the request to the first node that accepts a connection.
 func (r request) open(ctx context.Context, e Endpoint) (*http.Response, error) {
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, _ string) (conn net.Conn, err error) {
-		for _, addr := range e.Addrs {
-			if conn, err = e.Dial(ctx, network, addr); err == nil {
-				break
-			}
-		}
-		return conn, err
-	}}
 	req, err := http.NewRequestWithContext(ctx, r.method, "http://localhost"+r.path, strings.NewReader(r.body))
 	if err != nil {
 		return nil, err
@@ -112,7 +104,7 @@ func (r request) open(ctx context.Context, e Endpoint) (*http.Response, error) {
 			req.Header.Set(name, value)
 		}
 	}
-	response, err := transport.RoundTrip(req)
+	response, err := e.Transport().RoundTrip(req)
 	if err != nil || response.StatusCode/100 == 2 {
 		return response, err
 	}
@@ -133,7 +125,11 @@ func (r request) call(ctx context.Context, e Endpoint, result any) error {
 	if result == nil {
 		result = &fields{}
 	}
-	return json.NewDecoder(response.Body).Decode(result)
+	body, err := io.ReadAll(response.Body) // to its end, so that the connection can be used again
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(body, result)
 }
 
 // pause waits before a request is repeated, and reports whether ctx is still alive.
@@ -174,13 +170,14 @@ type leased struct {
 }
 
 // parts reads the parts of a callback.
-func (m leased) parts(ctx context.Context, e Endpoint, queue string) (parts []Part, err error) {
+func (m leased) parts(ctx context.Context, e Endpoint, queue string, pageSize int) (parts []Part, err error) {
 	for after, more := "", strings.Contains(string(m.Headers), "x-parts"); more && err == nil; more = after != "" {
 		var page struct {
 			Parts []Part
 			Next  string
 		}
-		path := fmt.Sprintf("%s/queues/%s/job/parts?partition=%d&offset=%d&limit=3&after=%s", topicPath, queue, m.Partition, m.Offset, cmp.Or(after, "0"))
+		path := fmt.Sprintf("%s/queues/%s/job/parts?partition=%d&offset=%d&limit=%d&after=%s",
+			topicPath, queue, m.Partition, m.Offset, pageSize, cmp.Or(after, "0"))
 		err = request{method: "GET", path: path}.call(ctx, e, &page)
 		parts, after = append(parts, page.Parts...), page.Next
 	}
@@ -228,7 +225,7 @@ func (httpDriver) Work(ctx context.Context, e Endpoint, w Worker) (failed error)
 		}
 		for _, m := range got.Messages {
 			running++
-			parts, err := m.parts(drain, e, w.Queue)
+			parts, err := m.parts(drain, e, w.Queue, 3)
 			failed = errors.Join(failed, err)
 			step := w.Start(Job{Record: m.Record(), Attempt: m.Attempt, Parts: parts})
 			jobs.Go(func() {
@@ -279,28 +276,33 @@ func runJob(drain context.Context, e Endpoint, w Worker, receipt string, step St
 		case <-drain.Done():
 			return settle("release", fields{})
 		case <-done:
-			if step.Result == Snooze {
-				return settle("snooze", fields{"delay": w.Snooze.String(), "reason": Reason})
-			}
-			body := fields{}
-			switch {
-			case step.Then != nil:
-				body["then"] = stepsOf(step.Then...)
-			case step.Batch != nil:
-				body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": stepsOf(step.Batch.Callback)[0]}
-			case (w.Results || step.Returns != "") && step.Result == Ack:
-				body["result"] = cmp.Or(step.Returns, ResultText)
-			}
-			if step.Result == Fail || step.Result == Dead {
-				body["reason"] = Reason
-			}
-			if step.RetryIn > 0 {
-				body["delay"] = step.RetryIn.String()
-			}
-			return settle(map[Result]string{Ack: "ack", Fail: "nack", Dead: "dead", Release: "release"}[step.Result], body)
+			return settle(settlementOf(w, step))
 		}
 	}
 	return err
+}
+
+// settlementOf returns how a job ends, without its receipt.
+func settlementOf(w Worker, step Step) (verb string, body fields) {
+	if step.Result == Snooze {
+		return "snooze", fields{"delay": w.Snooze.String(), "reason": Reason}
+	}
+	body = fields{}
+	switch {
+	case step.Then != nil:
+		body["then"] = stepsOf(step.Then...)
+	case step.Batch != nil:
+		body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": stepsOf(step.Batch.Callback)[0]}
+	case (w.Results || step.Returns != "") && step.Result == Ack:
+		body["result"] = cmp.Or(step.Returns, ResultText)
+	}
+	if step.Result == Fail || step.Result == Dead {
+		body["reason"] = Reason
+	}
+	if step.RetryIn > 0 {
+		body["delay"] = step.RetryIn.String()
+	}
+	return map[Result]string{Ack: "ack", Fail: "nack", Dead: "dead", Release: "release"}[step.Result], body
 }
 
 // Follow does what an EventSource does.

@@ -3,6 +3,7 @@
 package behavior
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -24,13 +25,20 @@ type outcome struct {
 }
 
 // publishMany uses the bulk call, or else concurrent calls of one client.
-func (s *scene) publishMany(bulk bool, messages ...Message) (outcomes []outcome) {
-	s.Helper()
+func (d sdkDriver) publishMany(ctx context.Context, e Endpoint, bulk bool, messages []Message) ([]outcome, error) {
 	var args []fields
 	for _, m := range messages {
 		args = append(args, publishArgs(m))
 	}
-	s.ok(s.sdk().call(s.Context(), s.at, "publish_many", fields{"bulk": bulk, "messages": args}, &outcomes, nil))
+	var outcomes []outcome
+	err := d.call(ctx, e, "publish_many", fields{"bulk": bulk, "messages": args}, &outcomes, nil)
+	return outcomes, err
+}
+
+func (s *scene) publishMany(bulk bool, messages ...Message) []outcome {
+	s.Helper()
+	outcomes, err := s.sdk().publishMany(s.Context(), s.at, bulk, messages)
+	s.ok(err)
 	require.Len(s, outcomes, len(messages))
 	return outcomes
 }

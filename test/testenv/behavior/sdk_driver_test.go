@@ -19,7 +19,8 @@ import (
 
 // sdkDriver is the address of a program that calls the Python or TypeScript client.
 //
-// Each connection is one call, in JSON lines. The first is {urls, method, args}, and the program answers with events.
+// Each connection is one call, in JSON lines. The first is {urls, keep, method, args}, and the program answers with
+// events. With keep, calls with the same URLs share a client.
 // A worker's handler reports its job, and then waits for an ending. One program serves all cases, so that none of them
 // waits for an interpreter to start.
 type sdkDriver string
@@ -76,7 +77,7 @@ type sdkCall struct{ net.Conn }
 func (d sdkDriver) begin(e Endpoint, method string, args fields) (sdkCall, error) {
 	conn, err := net.Dial("tcp", string(d))
 	if err == nil {
-		sdkCall{conn}.send(fields{"urls": e.urls(), "method": method, "args": args})
+		sdkCall{conn}.send(fields{"urls": e.urls(), "keep": e.kept != nil, "method": method, "args": args})
 	}
 	return sdkCall{conn}, err
 }

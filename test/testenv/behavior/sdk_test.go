@@ -61,14 +61,6 @@ func installSDKs(t *testing.T) []sdk {
 	}
 }
 
-func TestCostsOfTheSDKs(t *testing.T) {
-	SkipUnlessMeasuring(t, "python", "typescript")
-	for _, k := range installSDKs(t) {
-		in, pid := k.startDriver(t, k.handlers[0])
-		Measure(t, Subject{Name: k.name, Speak: HTTP, Interface: in, PID: pid})
-	}
-}
-
 func TestSDK(t *testing.T) {
 	sdks := installSDKs(t)
 	t.Run("environment", func(t *testing.T) { testPreparedEnvironment(t, sdks) })

@@ -41,7 +41,7 @@ func (s *scene) workAs(p *process, w Worker) {
 		step.Takes = cmp.Or(step.Takes, 5*time.Millisecond) // many round trips, so that nothing is prefetched
 		return step
 	}
-	e := Endpoint{s.at.Addrs, func(ctx context.Context, network, addr string) (net.Conn, error) {
+	e := Endpoint{Addrs: s.at.Addrs, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := s.at.Dial(ctx, network, addr)
 		if err != nil {
 			return nil, err
