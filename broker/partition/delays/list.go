@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
@@ -83,25 +82,33 @@ func (s *Service) EachTicket(ctx context.Context, after uint64, take func(schedu
 	return ctx.Err()
 }
 
-func byDue(a, b schedule.Ticket) int {
-	return cmp.Or(cmp.Compare(a.Due, b.Due), cmp.Compare(a.Index, b.Index))
+// earliest returns up to n of the tickets that follow a position, in the order in which they are due.
+func (s *Service) earliest(ctx context.Context, after schedule.Ticket, n int) ([]schedule.Ticket, error) {
+	st, err := s.host.OpenAvailable()
+	if err != nil {
+		return nil, err
+	}
+	page, search := st.Delays().ByDue(after, n)
+	st.Unlock()
+	if search == nil {
+		return page, nil
+	}
+	err = s.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
+		search.Examine(t)
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+	return search.End(), nil
 }
 
 // Peek serves SCHEDULE_PEEK: it returns the next page of delayed batches in the order in which they are due, after the
-// position in m. The tickets are not kept in that order, so each page examines them all and keeps the earliest. Without
-// content the items have no key, headers and value.
+// position in m. Without content the items have no key, headers and value.
 func (s *Service) Peek(ctx context.Context, m *jobwire.DelayedPeek, content bool) (page jobwire.DelayedPage, err error) {
 	limit := int(min(cmp.Or(m.Limit, jobwire.MaxDelayed), jobwire.MaxDelayed))
 	after := schedule.Ticket{Due: int64(min(m.Due, math.MaxInt64)), Index: m.Index}
-	// earliest is kept sorted. It has one ticket more than the page, to tell whether more follow.
-	var earliest []schedule.Ticket
-	err = s.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
-		if byDue(t, after) > 0 && (len(earliest) <= limit || byDue(t, earliest[limit]) < 0) {
-			at, _ := slices.BinarySearchFunc(earliest, t, byDue)
-			earliest = slices.Insert(earliest[:min(len(earliest), limit)], at, t)
-		}
-		return true
-	})
+	earliest, err := s.earliest(ctx, after, limit+1) // one more tells whether the page is the last
 	if err != nil {
 		return page, err
 	}

@@ -67,6 +67,8 @@ type Book struct {
 
 	carried int    // live rows whose record was carried forward
 	oldest  uint64 // cached result of Oldest; 0 = unknown
+
+	lastSearch *DueSearch // which later pages of ByDue use; may be nil
 }
 
 // row is one ticket: 16 bytes.
@@ -123,6 +125,7 @@ func (b *Book) changed(index uint64) {
 // and not by insertion, so the distance takes the 48 bits of the entry's insertion number. They count more frames than
 // a log receives in MaxDelay.
 func (b *Book) insert(t *Ticket) uint32 {
+	b.lastSearch.noteAdded(t)
 	b.wheel.byValue = true
 	slot := b.wheel.insert(t.Due, t.Index)
 	e := b.wheel.at(slot)
@@ -423,6 +426,7 @@ func (b *Book) compact() {
 		}
 	}
 	b.rows, b.head = kept, 0
+	b.lastSearch = nil // it may be too large for the remaining tickets
 }
 
 // TicketMemory is what a pending ticket takes, in bytes.
