@@ -198,7 +198,7 @@ func (s LetterSelection) examinePartition(ctx context.Context, topic string, par
 		}
 		from = page.Next
 		if len(offsets) >= batch {
-			batch = min(2*batch, 10*protocol.MaxPeekItems)
+			batch = min(2*batch, maxListBatch)
 			if err := read(); err != nil {
 				return err
 			}

@@ -24,6 +24,10 @@ type Peek struct {
 // peekStates has the zero value, protocol.StateAny, for other names.
 var peekStates = map[string]protocol.MessageState{"ready": protocol.StateReady, "leased": protocol.StateLeased, "retrying": protocol.StateRetrying}
 
+// maxListBatch is how many listed messages are read together. Each read begins with a whole frame, which can have
+// thousands.
+const maxListBatch = 10 * protocol.MaxPeekItems
+
 // Peeked is an unsettled message.
 type Peeked struct {
 	protocol.PeekItem
@@ -36,6 +40,8 @@ type Peeked struct {
 // record is valid during the call.
 func (p Peek) Each(ctx context.Context, cl *client.Client, view *manage.Availability, take func(Peeked) error) error {
 	left := cmp.Or(p.Most, math.MaxInt64)
+	// Without a limit, the batch starts small and grows, so that a caller who stops early has not paid for many more.
+	batch := int(min(cmp.Or(p.Most, protocol.MaxPeekItems), maxListBatch))
 	for _, n := range p.Partitions {
 		if left == 0 || n < p.From.Partition || view.Skip(p.Topic, n) {
 			continue
@@ -54,11 +60,11 @@ func (p Peek) Each(ctx context.Context, cl *client.Client, view *manage.Availabi
 			if left--; left == 0 {
 				break
 			}
-			if len(items) == protocol.MaxPeekItems {
+			if len(items) == batch {
 				if err := p.read(ctx, cl, n, items, take); err != nil {
 					return err
 				}
-				items = items[:0]
+				items, batch = items[:0], min(2*batch, maxListBatch)
 			}
 		}
 		if err := p.read(ctx, cl, n, items, take); err != nil {

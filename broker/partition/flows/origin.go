@@ -11,19 +11,14 @@ import (
 // stampOrigin adds a header to the steps and the callback that a job returns, which says where and when their flow
 // began and how deep in it they are. They inherit that origin from the job. If the job's message is gone or damaged,
 // the flow counts as beginning at that job, now.
-func (x *Service) stampOrigin(m *txn.Request, e *flow.Ending) error {
-	log, err := x.log.Ready()
-	if err != nil {
-		return err
-	}
-	c := logread.Cursor{Reader: log.FrameReader()}
-	defer c.Reader.Close()
-	origin := c.OriginAt(x.log.AsTarget(), m.Input.Acks[0].Base)
+func (s *stepSource) stampOrigin(m *txn.Request, e *flow.Ending) (err error) {
+	c := logread.Cursor{Reader: s.frames}
+	origin := c.OriginAt(s.log.AsTarget(), s.job)
 	if logread.IsDiskFailure(c.Err) {
-		return x.log.At(c.Err)
+		return s.log.At(c.Err)
 	}
 	if origin.At == 0 {
-		origin.Index, origin.At = log.Written().Index, x.log.Node.Now()
+		origin.Index, origin.At = s.log.Storage.Written().Index, s.log.Node.Now()
 	}
 	origin.Depth++
 	for i := range m.Shares {

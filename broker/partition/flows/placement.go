@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // This file decides the partition, key, priority and queue of the steps in a job's own topic. Whether a step is accepted
@@ -19,6 +20,7 @@ import (
 // stepSource is a job that returns steps, with what their placement needs to know of its queue.
 type stepSource struct {
 	log        *partlog.Log
+	frames     *storage.FrameReader // for the job's message, so that it is read from the disk only once
 	job        uint64
 	queue      string
 	generation uint32
@@ -27,10 +29,15 @@ type stepSource struct {
 }
 
 // newStepSource copies what placement needs to know of the job's queue, so that the steps can be placed without the
-// lock.
+// lock. The caller closes its reader, which holds nothing after an error.
 func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, error) {
 	s := stepSource{log: x.log, job: in.Acks[0].Base, queue: in.Name}
-	err := x.host.WithQueue(in.Name, func(q *Queue) {
+	log, err := x.log.Ready()
+	if err != nil {
+		return s, err
+	}
+	s.frames = log.FrameReader()
+	err = x.host.WithQueue(in.Name, func(q *Queue) {
 		s.generation, s.settings = q.generation, q.owner.Spec().Settings
 		s.inBatch = kind == flow.KindBatch || q.Batches.Owner(s.job) != nil
 	})
@@ -70,9 +77,7 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	if !inheritsKey && !s.has(protocol.SettingInheritPriority) {
 		return placement, nil
 	}
-	frames := s.log.Storage.FrameReader()
-	defer frames.Close()
-	record, lane, err := logread.Record(frames, s.job)
+	record, lane, err := logread.Record(s.frames, s.job)
 	if logread.Unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
 		return placement, nil
 	}
@@ -112,9 +117,7 @@ func (s *stepSource) escapesKeyRate(m *txn.Request, e *flow.Ending) bool {
 	if !withholdsKey || !s.has(protocol.SettingKeyRate) || !slices.ContainsFunc(s.ownFrames(m, e), hasKeylessStep) {
 		return false
 	}
-	frames := s.log.Storage.FrameReader()
-	defer frames.Close()
-	job, _, err := logread.Record(frames, s.job)
+	job, _, err := logread.Record(s.frames, s.job)
 	return err == nil && job.Key != nil
 }
 

@@ -33,6 +33,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
 	if err != nil {
 		return err
 	}
+	defer source.frames.Close()
 	parent := x.log.AddressOf(m.Input.Acks[0].Base)
 	for _, s := range m.Shares {
 		if txn.Addressed(s.Frames) {
@@ -58,7 +59,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
 	if err := source.placeSteps(m, e); err != nil {
 		return err
 	}
-	if err := x.stampOrigin(m, e); err != nil {
+	if err := source.stampOrigin(m, e); err != nil {
 		return err
 	}
 	source.addressSteps(m)

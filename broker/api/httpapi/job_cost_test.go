@@ -1,0 +1,32 @@
+package httpapi_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWaitingJobsAreReadTogether(t *testing.T) {
+	const jobs = 1000
+	costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		want := a.publishPadded("", 0, jobs)
+		bytes, _ := measure(func() {
+			a.ok("GET"+q+"/messages?limit=1000").has("messages.*.value", strings.Join(want, " "))
+		})
+		require.Less(t, bytes/jobs, 300)
+	})
+}
+
+func TestAJobThatReturnsAStepIsReadOnce(t *testing.T) {
+	const size = 10_000
+	costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+		a.topic("t", 1)
+		a.ok(postMessages+"?key=k", strings.Repeat("x", size))
+		ack := a.ok("POST" + q + "/receive?wait=1s").receipts(`"then":[{"value":"next"}]`)
+		bytes, _ := measure(func() { a.ok("POST"+q+"/ack", ack) })
+		require.Less(t, bytes, size*3/2)
+	})
+}
