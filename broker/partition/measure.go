@@ -2,7 +2,6 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -27,7 +26,7 @@ func (p *Core) Flow() *metrics.Flow { return p.appender.Flow }
 // It is also 0 for the queue dead-letters, whose letters are meant to wait for an operator.
 func (q *queueState) oldestReady() int64 {
 	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != settingrules.DeadLetterQueue {
-		return logread.AppendedAt(q.part.log, at)
+		return q.meter.AppendedAt(q.part.log, at)
 	}
 	return 0
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
-	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -230,16 +229,11 @@ type getQueueInput struct {
 // getQueue describes a queue, with the jobs that wait behind open transactions, which its counts leave out, and
 // its demand for workers.
 func getQueue(a admin, in *getQueueInput) (queue, error) {
-	held, heldErr := manage.HeldByTransactions(a.ctx, raw.Of(a.Client), in.Topic, in.Queue) // first, because these jobs move to the counts
+	explained, explainErr := getQueueActivity(a, &in.queuePath) // first, because held jobs move to the counts
 	info, err := a.available.DescribeSubscription(a.ctx, a.Client, in.Topic, in.Queue)
 	q := queueOf(in.Topic, &info)
-	q.Held = held.Messages
-	if err = cmp.Or(err, heldErr); err != nil {
-		return q, err
-	}
-	explained, err := getQueueActivity(a, &in.queuePath)
-	q.Demand = explained.Demand
-	return q, err
+	q.Held, q.Demand = explained.BehindTransaction, explained.Demand
+	return q, cmp.Or(err, explainErr)
 }
 
 type alterQueueInput struct {

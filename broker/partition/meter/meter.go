@@ -34,6 +34,11 @@ type Meter struct {
 	Longest        longestChain
 	firstDying     uint64 // at the last sample, plus 1; 0 = none
 	unwritten      uint64 // see noteDying
+
+	aged struct { // the last result of AppendedAt
+		offset uint64
+		at     int64 // 0 = none
+	}
 }
 
 // PastIntervals is how many ended intervals make activity.Window, with the current one.

@@ -103,12 +103,21 @@ func (q *Queue) compacted(it *protocol.Settled) bool {
 	return it.Base >= q.ExpiredBelow && it.Base < q.Log.Storage.Gaps()
 }
 
+// AppendedAt is logread.AppendedAt that remembers its last result, since every description and every scrape asks about
+// the oldest job of each partition.
+func (m *Meter) AppendedAt(log *storage.Log, offset uint64) int64 {
+	if m.aged.at == 0 || m.aged.offset != offset {
+		m.aged.offset, m.aged.at = offset, logread.AppendedAt(log, offset)
+	}
+	return m.aged.at
+}
+
 // AgeOf returns the time since the message at an offset was appended. If log is nil or cannot be read, it estimates a
 // lower bound from the meter: the longest recent period in which fewer messages were published than now follow that
 // offset.
 func (q *Queue) AgeOf(log *storage.Log, offset uint64, now int64) time.Duration {
 	if log != nil {
-		if at := logread.AppendedAt(log, offset); at != 0 {
+		if at := q.Meter.AppendedAt(log, offset); at != 0 {
 			return env.Age(at, now)
 		}
 	}
