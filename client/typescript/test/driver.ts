@@ -173,9 +173,14 @@ async function run({ urls, keep, method, args }: Call, lines: Interface, send: S
       const { messages, cursor } = await client.read('t', args);
       return { messages: messages.map(line), cursor };
     }
-    case 'follow':
-      for await (const page of client.follow('t')) page.messages.forEach(m => send({ message: line(m) }));
+    case 'follow': {
+      const stop = new AbortController();
+      for (const event of ['close', 'error']) lines.on(event, () => stop.abort());
+      for await (const page of client.follow('t', { signal: stop.signal })) {
+        page.messages.forEach(m => send({ message: line(m) }));
+      }
       return;
+    }
     case 'status': {
       if (args.cancel) return statusFields(await client.cancel('t', args.queue, args.job));
       const now = () => client.status('t', args.queue, args.job, args.follow ? { follow: true } : {});
