@@ -174,6 +174,9 @@ func (r *FrameReader) Head(offset uint64) (end uint64, p protocol.Prelude, err e
 	return end, f.Prelude(), nil
 }
 
+// Index returns the index of the frame for which Head has just succeeded.
+func (r *FrameReader) Index() uint64 { return r.index }
+
 // read returns the frame of s with that index or offset. A read by offset ends at the visible end of the view, and one
 // by index at the written end. If it meets damage on the way to the frame, it records the damage and searches again,
 // since the wanted frame may be intact.

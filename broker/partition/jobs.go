@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // This file gives package jobs, which finds the status of single jobs, its access to the partition's queues. The
@@ -80,10 +81,12 @@ func (o openedJobs) With(use func(jobs.Queue)) error {
 
 // WithExpiry locks the queue for a call of use, after settling the job at offset if it has expired. It reads the job's
 // expiry from the log before it takes the lock, and passes use the time that is left.
-func (o openedJobs) WithExpiry(offset uint64, use func(jobs.Queue, time.Duration) error) error {
+func (o openedJobs) WithExpiry(
+	frames *storage.FrameReader, offset uint64, use func(jobs.Queue, time.Duration) error,
+) error {
 	p := o.part
 	expiry := sweep{from: offset, to: offset + 1, expiries: true}
-	expiry.run(p.log, p.rt.Now())
+	expiry.runWith(frames, p.log, p.rt.Now())
 	// Only this one job was examined, so the sweep must not count as covering the offsets before it.
 	expiry.to = 0
 	q, err := o.lock(p.openStateForIDs)

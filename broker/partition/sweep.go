@@ -93,6 +93,11 @@ func (q *queueState) neededSweep() sweep {
 func (s *sweep) run(log *storage.Log, now int64) {
 	r := log.FrameReader()
 	defer r.Close()
+	s.runWith(r, log, now)
+}
+
+// runWith is run with the caller's reader, which may already be near the range.
+func (s *sweep) runWith(r *storage.FrameReader, log *storage.Log, now int64) {
 	offset := max(s.from, log.Start())
 	for n := 0; offset < s.to && n < sweepFrames; n++ {
 		end, expireAt, err := logread.ExpiryAt(log, r, offset, now)

@@ -29,6 +29,31 @@ func TestFinishedJobsAreReadTogether(t *testing.T) {
 	})
 }
 
+func TestJobsThatFinishedSinglyShareTheirScans(t *testing.T) {
+	const jobs = 256
+	for name, backlog := range map[string]int{"at once": 1, "from a backlog": jobs} {
+		t.Run(name, func(t *testing.T) {
+			costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+				a.topic("t", 1)
+				var want []string
+				for len(want) < jobs {
+					for range backlog {
+						want = append(want, a.publishPadded("", len(want), 1)...)
+					}
+					for range backlog {
+						a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?wait=1s").receipts())
+					}
+				}
+				slices.Reverse(want)
+				bytes, _ := measure(func() {
+					a.ok("GET"+q+"/finished?limit=1000").has("jobs.*.value", strings.Join(want, " "))
+				})
+				require.Less(t, bytes/jobs, 4<<10)
+			})
+		})
+	}
+}
+
 func TestLargeFinishedJobsAreReadInGroups(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)
@@ -42,7 +67,7 @@ func TestLargeFinishedJobsAreReadInGroups(t *testing.T) {
 
 func TestFinishedJobsAreReadWithoutThoseBetweenThem(t *testing.T) {
 	const between, size = 40, 100 << 10
-	run(t, func(t *testing.T, a *api) {
+	costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
 		a.topic("t", 1)
 		finish := func(how, value string) {
 			a.ok(postMessages, value)
@@ -54,7 +79,8 @@ func TestFinishedJobsAreReadWithoutThoseBetweenThem(t *testing.T) {
 		}
 		finish("/dead", "last")
 		before := a.stat("bytes_out")
-		a.ok("GET"+q+"/finished?state=dead").has("jobs.*.value", "last first")
+		bytes, _ := measure(func() { a.ok("GET"+q+"/finished?state=dead").has("jobs.*.value", "last first") })
+		require.Less(t, bytes, between*size/4)
 		require.Less(t, a.stat("bytes_out")-before, uint64(between*size/4))
 	})
 }

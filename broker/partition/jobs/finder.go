@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/tracker"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // Never is the time that is left to a job without an expiry.
@@ -55,8 +56,8 @@ type OpenedQueue interface {
 	// With locks the queue for a call of use, and first gives it the visible messages.
 	With(use func(Queue)) error
 	// WithExpiry locks the queue for a call of use, and first ends the job at offset if it has expired. left is the time until
-	// the job's own expiry, or Never.
-	WithExpiry(offset uint64, use func(q Queue, left time.Duration) error) error
+	// the job's own expiry, or Never. It is read with frames.
+	WithExpiry(frames *storage.FrameReader, offset uint64, use func(q Queue, left time.Duration) error) error
 }
 
 // Queue is a queue whose partition is locked. It must not be used after Unlock.

@@ -8,11 +8,18 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/logindex"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// maxSharedBytes bounds the records that sharedOutcomes keeps, except for the last.
-const maxSharedBytes = 1 << 20
+const (
+	// maxSharedBytes bounds the records that sharedOutcomes keeps, except for the last.
+	maxSharedBytes = 1 << 20
+
+	// How far a scan goes on after the end of its job, for the jobs that follow. A new scan would cost about as much.
+	aheadFrames = 4 * jobwire.MaxLookups
+	aheadBytes  = 16 << 10
+)
 
 // outcomeRecord is a record that may say how jobs have failed or ended.
 type outcomeRecord struct {
@@ -37,15 +44,34 @@ func (r *outcomeRecord) decode(f protocol.Frame) (err error) {
 // sharedOutcomes saves the lookups of one request from reading and decoding the same records, since neighboring jobs
 // have their outcomes in the same ranges of the log.
 type sharedOutcomes struct {
+	lowest, highest uint64 // the offsets that it serves
+
 	ranges      []logindex.Range
 	first, next uint64          // the indexes [first, next) of ranges have been read
-	records     []outcomeRecord // those among them that can have outcomes
+	records     []outcomeRecord // those among them that can have outcomes of its offsets
 	bytes       int
+}
+
+func newSharedOutcomes(jobs []jobwire.Selector) *sharedOutcomes {
+	s := &sharedOutcomes{lowest: math.MaxUint64}
+	for _, job := range jobs {
+		s.lowest, s.highest = min(s.lowest, job.Offset), max(s.highest, job.Offset)
+	}
+	if s.highest == protocol.NoStop { // a job that is named by its ID or ticket can have any offset
+		s.lowest = 0
+	}
+	return s
+}
+
+// serves reports whether s keeps the outcomes of an offset. s may be nil.
+func (s *sharedOutcomes) serves(offset uint64) bool {
+	return s != nil && s.lowest <= offset && offset <= s.highest
 }
 
 // scanOutcomes passes the records in ranges, from the index first on, to endsJob until that returns true.
 func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, first uint64) error {
-	if j.shared != nil {
+	shares := j.shared.serves(j.Offset)
+	if shares {
 		known := j.shared.from(ranges, first)
 		for i := range known {
 			switch ended, err := j.endsJob(&known[i]); {
@@ -57,16 +83,24 @@ func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, f
 		}
 		first = j.shared.next
 	}
+	readsAhead := shares && j.Offset < j.shared.highest
 	var record outcomeRecord
+	var ended bool
+	var bytesAhead int
 	rest := logindex.Range{First: first, Last: math.MaxUint64}
-	_, err := j.scan(ctx, ranges, rest, func(f protocol.Frame) (bool, error) {
-		if err := record.decode(f); err != nil {
-			return false, err
-		}
-		if j.shared != nil {
+	_, err := j.scan(ctx, ranges, rest, func(f protocol.Frame) (done bool, err error) {
+		err = record.decode(f)
+		if shares && err == nil {
 			j.shared.add(&record)
 		}
-		return j.endsJob(&record)
+		if ended { // an invalid record fails only a job that needs it
+			bytesAhead += len(f)
+			return err != nil || bytesAhead >= aheadBytes || f.Index() >= j.decided+aheadFrames, nil
+		}
+		if err == nil {
+			ended, err = j.endsJob(&record)
+		}
+		return ended && !readsAhead, err
 	})
 	return err
 }
@@ -75,7 +109,7 @@ func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, f
 func (s *sharedOutcomes) from(ranges []logindex.Range, first uint64) []outcomeRecord {
 	covers := slices.Equal(s.ranges, ranges) && s.first <= first && first <= s.next
 	if !covers {
-		*s = sharedOutcomes{ranges: ranges, first: first, next: first}
+		*s = sharedOutcomes{lowest: s.lowest, highest: s.highest, ranges: ranges, first: first, next: first}
 	}
 	at := sort.Search(len(s.records), func(i int) bool { return s.records[i].frame.Index() >= first })
 	return s.records[at:]
@@ -87,7 +121,8 @@ func (s *sharedOutcomes) add(r *outcomeRecord) {
 		return
 	}
 	s.next = r.frame.Index() + 1
-	if len(r.settled.Items) == 0 && r.frame.Opcode() != protocol.ControlFilter {
+	isWanted := func(it protocol.Settled) bool { return it.Base <= s.highest && s.lowest < it.End() }
+	if !slices.ContainsFunc(r.settled.Items, isWanted) && r.frame.Opcode() != protocol.ControlFilter {
 		return
 	}
 	kept := outcomeRecord{frame: slices.Clone(r.frame), settled: r.settled}

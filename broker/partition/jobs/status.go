@@ -59,7 +59,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 	moves := follower{moves: m.Search}
 	var shared *sharedOutcomes
 	if len(m.Jobs) > 1 {
-		shared = new(sharedOutcomes)
+		shared = newSharedOutcomes(m.Jobs)
 	}
 	frames := x.log.Storage.FrameReader()
 	defer frames.Close()
@@ -235,7 +235,12 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	if start, end := j.log.Start(), j.log.Storage.Written().Offset; j.Offset < start || j.Offset >= end {
 		return j.finder.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
 	}
-	ranges, complete, err := j.readState()
+	frames := j.frames
+	if frames == nil {
+		frames = j.log.Storage.FrameReader()
+		defer frames.Close()
+	}
+	ranges, complete, err := j.readState(frames)
 	// This is checked after reading the queue, because the queue counts a message that was aborted meanwhile as acked.
 	if j.finder.tracker.Aborted(j.Offset) {
 		return j.finder.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
@@ -244,18 +249,13 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		return err
 	}
 	within := logindex.Range{First: 1, Last: math.MaxUint64}
-	frames := j.frames
-	if frames == nil {
-		frames = j.log.Storage.FrameReader()
-		defer frames.Close()
-	}
 	// If the message can be read, the search starts at its frame. Otherwise it goes on from the start, since an outcome
 	// may outlast a compacted or damaged message.
-	if f, err := frames.Excerpt(j.Offset); err == nil {
-		within.First = f.Index()
-		prelude := f.Prelude()
+	if _, prelude, err := frames.Head(j.Offset); err == nil {
+		within.First = frames.Index()
 		to, addressed := flow.Addressee(&prelude)
-		if addressed && to != j.generation && !flow.MayHaveReplaced(&prelude, j.log.Compacts()) {
+		forOther := addressed && to != j.generation && !flow.MayHaveReplaced(&prelude, j.log.Compacts())
+		if forOther && isIntact(frames, j.Offset) {
 			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}
@@ -270,10 +270,16 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	return j.scanOutcomes(ctx, ranges, within.First)
 }
 
+// isIntact verifies the frame of an offset, which FrameReader.Head may not have done.
+func isIntact(frames *storage.FrameReader, offset uint64) bool {
+	_, err := frames.Excerpt(offset)
+	return err == nil
+}
+
 // readState fills in what the queue has in memory about the job, after ending the job if it has expired. Unless that is
 // the complete status, ranges are the parts of the log that have the rest.
-func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err error) {
-	err = j.queue.WithExpiry(j.Offset, func(q Queue, left time.Duration) error {
+func (j *jobSearch) readState(frames *storage.FrameReader) (ranges []logindex.Range, complete bool, err error) {
+	err = j.queue.WithExpiry(frames, j.Offset, func(q Queue, left time.Duration) error {
 		if j.Offset < q.Machine.Start() {
 			return j.finder.unknown("has offset %d, but queue %q starts at %d", j.Offset, j.queue.Name(), q.Machine.Start())
 		}
