@@ -271,7 +271,7 @@ type redriveTarget struct {
 // them by reading the topic, and leases and moves only the selected ones. Letters that arrived after the redrive began
 // are left alone.
 func (r *redrive) pages(ctx context.Context, part *protocol.SubscriptionPartition, from uint64) error {
-	for !r.limitReached() {
+	for from < part.End && !r.limitReached() {
 		var ready []uint64
 		for it, err := range r.c.Peek(ctx, r.topic, part.Partition, DeadLetterSubscription, protocol.StateReady, from) {
 			if err != nil {

@@ -13,7 +13,7 @@ import (
 // the batch's parts, so it must not be redriven before them. Callbacks are therefore postponed to a second scan.
 func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPartition) error {
 	r.postponed, r.secondScan = nil, false
-	if err := r.pages(ctx, part, part.Start); err != nil || len(r.postponed) == 0 {
+	if err := r.pages(ctx, part, part.Floor); err != nil || len(r.postponed) == 0 {
 		return err
 	}
 	r.secondScan = true

@@ -347,3 +347,24 @@ func TestRedrivesAtOnceShareTheLetters(t *testing.T) {
 		require.EqualValues(t, letters, info.Counts.Ready)
 	})
 }
+
+func TestARedriveAsksOnlyThePartitionsThatHaveLetters(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, ctx := testenv.Start(t).Client(), within(t)
+		_, err := c.EnsureTopic(ctx, "t", client.TopicPartitions(64))
+		require.NoError(t, err)
+		_, err = producer(t, c).Send(ctx, client.Message{Topic: "t", Value: []byte("v")})
+		require.NoError(t, err)
+		bury(t, c, 1)
+		requests := func() uint64 {
+			stats, err := c.Stats(ctx)
+			require.NoError(t, err)
+			return stats.Get("requests")
+		}
+		before := requests()
+		stats, err := c.Redrive(ctx, "t.dlq", client.RedriveOptions{})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, stats.Redriven)
+		require.Less(t, requests()-before, uint64(40))
+	})
+}
