@@ -648,9 +648,9 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	s, err := catalog.SettingsOf(changes, old.List())
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
-	s.GrownAt = old.GrownAt
+	s.GrownAt, s.GrownFrom = old.GrownAt, old.GrownFrom
 	if s.Partitions > old.Partitions && t.broker.GrowsWithIDs() {
-		s.GrownAt = ids.GrowthTime(t.broker.rt.Time)
+		s.GrownAt, s.GrownFrom = ids.GrowthTime(t.broker.rt.Time), old.Partitions
 	}
 	if err == nil && s.Partitions < old.Partitions {
 		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))

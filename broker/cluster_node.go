@@ -49,7 +49,7 @@ func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	if err != nil {
 		return code.AtTopic(mt.Name, err)
 	}
-	s.GrownAt = mt.GrownAt
+	s.GrownAt, s.GrownFrom = mt.GrownAt, mt.GrownFrom
 	m.origins.mu.Lock()
 	defer m.origins.mu.Unlock()
 	newOrigins, err := m.applyTopic(mt, &s)

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file looks for message IDs in all partitions of a topic that has gained some. Package ids has the rules.
+// This file looks for message IDs in the partitions of a topic that has gained some. Package ids has the rules.
 
 // The other requests of a connection wait for its searches. So while a partition does not answer, most searches fail at
 // once, and the others soon.
@@ -59,8 +59,8 @@ func (t topicHooks) CatchUp(ctx context.Context) (tried bool, err error) {
 	return true, err
 }
 
-// AskForIDs asks every partition of the topic, with one call to each node that leads any.
-func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
+// AskForIDs implements partition.Topic, with one call to each node that leads any of the partitions.
+func (t topicHooks) AskForIDs(asker uint32, among int, q ids.Query) (ids.Answer, error) {
 	timeout := idSearchTimeout
 	failed := t.failedSearch.Load()
 	if failed.isRecent(t.broker.Steady()) {
@@ -73,8 +73,11 @@ func (t topicHooks) AskForIDs(asker uint32, q ids.Query) (ids.Answer, error) {
 	defer cancel()
 	partitions := t.Settings().Partitions
 	var unasked []uint32
-	for n := range uint32(partitions) {
+	for n := range uint32(among) {
 		unasked = append(unasked, n)
+	}
+	if int(asker) >= among {
+		unasked = append(unasked, asker)
 	}
 	var all ids.Answer
 	// The asking partition comes first, since this node leads it.

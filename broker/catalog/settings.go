@@ -36,6 +36,8 @@ type Settings struct {
 
 	// GrownAt is when the topic last gained partitions, in ns since 1970, or 0. It is not in List, because nobody sets it.
 	GrownAt int64
+	// GrownFrom is how many partitions it had before that, or 0 if that is unknown, as after a restore.
+	GrownFrom int
 
 	Replicas int // in a cluster; 0 = not set, as for a topic of a standalone broker
 

@@ -37,7 +37,7 @@ const (
 // names the topics whose dead letters it holds. labels, omitted if empty, has those of its subscriptions.
 // schemas has the versions of the topic's schema. A file that has it is of format 2, which earlier versions refuse,
 // because they would accept any value and then drop the field. restored is set if the topic was restored into a running
-// broker; earlier versions ignore it. grown_at, omitted if 0, is Settings.GrownAt.
+// broker; earlier versions ignore it. grown_at and grown_from, omitted if 0, are those of Settings.
 const (
 	File    = "TOPIC" // its name
 	Kind    = "topic" // of sealed file
@@ -56,6 +56,7 @@ type record struct {
 	Schemas  schemawire.History      `json:"schemas,omitempty"`
 	Restored *Restore                `json:"restored,omitempty"`
 	GrownAt  int64                   `json:"grown_at,omitempty"`
+	Former   int                     `json:"grown_from,omitempty"`
 	Settings map[string]uint64       `json:"settings"`
 }
 
@@ -82,7 +83,7 @@ type Restore struct {
 // encode returns the topic as the JSON of its file.
 func (t *Topic) encode() ([]byte, error) {
 	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Restored: t.Restored, Settings: make(map[string]uint64)}
-	r.GrownAt = t.Settings.GrownAt
+	r.GrownAt, r.Former = t.Settings.GrownAt, t.Settings.GrownFrom
 	var err error
 	if r.Labels, err = settingrules.ParseLabelTable(t.Labels); err != nil {
 		return nil, err
@@ -125,7 +126,7 @@ func decode(body []byte) (t Topic, err error) {
 	}
 	t.Name, t.Made, t.Epochs, t.Origins = r.Name, r.Made, r.Epochs, r.Origins
 	t.Labels, t.Schemas = r.Labels.Text(), r.Schemas.Text()
-	t.Restored, t.Settings.GrownAt = r.Restored, r.GrownAt
+	t.Restored, t.Settings.GrownAt, t.Settings.GrownFrom = r.Restored, r.GrownAt, r.Former
 	return t, nil
 }
 

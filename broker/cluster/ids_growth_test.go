@@ -27,11 +27,11 @@ func keyedWithID(id string) client.Message {
 	return client.Message{Topic: "t", Key: []byte("k"), ID: id, Value: []byte("v")}
 }
 
-// startGrown returns a cluster whose topic has just grown to one partition for each node, which leads it. The ID "early"
-// is at the start of partition 0.
+// startGrown returns a cluster whose topic has just grown from two partitions to three, each led by its own node. The
+// ID "early" is at the start of partition 0.
 func startGrown(t *testing.T) *clustertest.Cluster {
 	c := clustertest.Start(t)
-	_, err := c.Client().EnsureTopic(t.Context(), "t")
+	_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicPartitions(2))
 	require.NoError(t, err)
 	_, err = producerTo(t, c.Client(), 0).Send(t.Context(), keyedWithID("early"))
 	require.NoError(t, err)
@@ -168,5 +168,30 @@ func TestRepeatsWithinOneRequestAreStoredOnceAfterGrowth(t *testing.T) {
 		for _, ack := range acks {
 			require.Equal(t, acks[0].String(), ack.String())
 		}
+	})
+}
+
+func TestANewPartitionIsAskedOnlyForMessagesThatMayBeMisplaced(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		for _, partitions := range []int{1, 3} {
+			size := client.TopicPartitions(partitions)
+			_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicReplicas(1), size)
+			require.NoError(t, err)
+			c.Settle()
+		}
+		left, lost := c.Leader("t", 0), c.Leader("t", 2)
+		require.NotContains(t, []*clustertest.Node{left, c.Leader("t", 1)}, lost)
+		send := func(partition uint32, id string) error {
+			_, err := producerTo(t, left.Client(), partition, client.NoRetry()).Send(t.Context(), keyedWithID(id))
+			return err
+		}
+		lost.Kill()
+		testenv.Sleep(5 * time.Second)
+
+		require.NoError(t, send(1, "a"))
+		require.ErrorContains(t, send(0, "b"), "may remember these message IDs does not answer")
+		testenv.Sleep(2 * time.Minute)
+		require.NoError(t, send(0, "b"))
 	})
 }

@@ -91,13 +91,14 @@ func (p *Core) searchElsewhere(r *ids.Run) error {
 	}
 	scope := &p.partLog.Scope
 	r.Searched = p.topic.Settings().Partitions
+	among := ids.PartitionsToAsk(scope) // first, because CheckRouting may accept a run just before the topic settles
 	if err := r.CheckRouting(scope); err != nil {
 		return err
 	}
 	if !r.Routed() || !ids.MayBeElsewhere(scope) {
 		return nil
 	}
-	ask := func(q ids.Query) (ids.Answer, error) { return p.topic.AskForIDs(scope.Number, q) }
+	ask := func(q ids.Query) (ids.Answer, error) { return p.topic.AskForIDs(scope.Number, among, q) }
 	for pause := firstClaimPause; pause <= lastClaimPause; pause *= 2 {
 		if done, err := r.ClaimAndAsk(scope.Number, &p.sharedIDs, ask); done || err != nil {
 			return err
@@ -145,7 +146,8 @@ func (p *Core) AnswerIDs(q ids.Query, isAsker bool) (answer ids.Answer, confirme
 	}
 	defer st.Unlock()
 	answer.Originals = st.ids.Find(q)
-	surelyAbsent := hasAllMisplaced && len(answer.Originals) == 0
+	isCurrent := hasAllMisplaced || !p.partLog.Replicated()
+	surelyAbsent := isCurrent && len(answer.Originals) == 0
 	// The asker's own append confirms its leadership and its originals.
 	return answer, isAsker || surelyAbsent, nil
 }

@@ -84,8 +84,8 @@ type Topic interface {
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
 	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
-	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on every partition of this topic, for a publish to the partition asker.
-	AskForIDs(asker uint32, q ids.Query) (ids.Answer, error)
+	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on the partition asker, and on those below among.
+	AskForIDs(asker uint32, among int, q ids.Query) (ids.Answer, error)
 	// CatchUp brings this node's copy of the cluster's metadata up to date. Just after a failure, it fails without trying.
 	CatchUp(ctx context.Context) (tried bool, err error)
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.

@@ -89,6 +89,9 @@ func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 	}
 	t.Settings, t.Labels = Merge(t.Settings, c.Settings), table
 	t.GrownAt = cmp.Or(c.GrownAt, t.GrownAt)
+	if t.GrownAt != 0 && len(c.Placement) > 0 { // GrownAt shows that LevelGrowthWithIDs was reached
+		t.GrownFrom = len(t.Partitions)
+	}
 	if err := schemawire.History(t.Schemas).CheckFloor(t.minDurability()); err != nil {
 		return err
 	}

@@ -152,6 +152,7 @@ type Topic struct {
 	Schemas       []schemawire.Version         `json:"schemas,omitempty"`       // a schemawire.History
 	Deleting      bool                         `json:"deleting,omitempty"`      // marked by MarkTopic
 	GrownAt       int64                        `json:"grown_at,omitempty"`      // when it last gained partitions, in ns since 1970
+	GrownFrom     int                          `json:"grown_from,omitempty"`    // its partitions before; 0 = unknown
 }
 
 // Subscription returns the subscription with a name, or nil.

@@ -13,7 +13,7 @@ import (
 )
 
 // After a topic has gained partitions, the repeat of a message can reach another partition than its first copy. For a
-// while, a partition therefore asks all others before it stores a message with an ID:
+// while, a partition therefore asks others before it stores a message with an ID:
 //
 //	claim the IDs ──▶ ask the others ──▶ append ──▶ release the claims
 //
@@ -50,6 +50,18 @@ func MayBeElsewhere(in *env.Scope) bool {
 func Settled(in *env.Scope) bool {
 	least, _, _ := sinceGrowth(in)
 	return least >= settleTime
+}
+
+// PartitionsToAsk returns how many of the topic's partitions, from the first, can have a copy of a message that was
+// routed to this one. Of two copies in different partitions, one was routed for an earlier number of partitions, and so
+// is in a former one. Once the topic has settled, the copy that arrives is never that one.
+func PartitionsToAsk(in *env.Scope) int {
+	s := in.Topic.Settings()
+	mayBeMisplaced := int(in.Number) < s.GrownFrom && !Settled(in)
+	if s.GrownFrom == 0 || mayBeMisplaced {
+		return s.Partitions
+	}
+	return s.GrownFrom
 }
 
 // CheckRouting refuses a run whose producer chose among another number of partitions than the topic has, because the
@@ -157,8 +169,8 @@ func (s *Shared) Claimed(q Query) bool {
 }
 
 // ClaimAndAsk notes which messages of the run have their originals in another partition than here. ask returns the
-// answer of all partitions of the topic. It reports false if another partition is about to store one of the IDs, and
-// the caller then tries again. Otherwise the IDs stay claimed until Release.
+// answer of this one and of PartitionsToAsk. It reports false if another partition is about to store one of the
+// IDs, and the caller then tries again. Otherwise the IDs stay claimed until Release.
 func (r *Run) ClaimAndAsk(here uint32, shared *Shared, ask func(Query) (Answer, error)) (done bool, err error) {
 	r.releaseClaims()
 	r.claimedIn = shared
