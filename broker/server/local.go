@@ -43,6 +43,9 @@ func (h localHost) Topic(name string) clusterapi.LocalTopic {
 	return h.server.broker.LocalTopic(name)
 }
 
+// Ends returns the end offsets of a topic, if they are known without a request.
+func (h localHost) Ends(topic string) []uint64 { return h.server.broker.Ends(topic) }
+
 // ConfirmFilter makes a worker wait while a change of its queue's filter is unconfirmed.
 func (h localHost) ConfirmFilter(ctx context.Context, topic, queue string) error {
 	return h.server.broker.ConfirmFilter(ctx, topic, queue)

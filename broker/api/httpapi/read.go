@@ -324,13 +324,14 @@ func (r *reader) subscribeAndScan(limit int) error {
 func (r *reader) scanInTurn(ctx context.Context, request protocol.Subscribe, limit int) error {
 	behind := r.more
 	r.more = false
-	size := max(1, limit/minShare)
-	if !r.resolved() {
-		size = len(r.parts)
+	rest := r.slotsInTurn()
+	size := len(rest)
+	if r.resolved() {
+		rest, size = r.withoutIdle(ctx, rest), max(1, limit/minShare)
 	}
 	// Damage and read errors are reported last, so that the order does not decide which partitions can be read.
 	var damage error
-	for rest := r.slotsInTurn(); len(rest) > 0; size *= groupGrowth {
+	for ; len(rest) > 0; size *= groupGrowth {
 		if len(rest) <= 2*size { // another round trip would cost more than it can save
 			size = len(rest)
 		}
@@ -345,6 +346,24 @@ func (r *reader) scanInTurn(ctx context.Context, request protocol.Subscribe, lim
 		}
 	}
 	return damage
+}
+
+// withoutIdle removes the slots whose partitions are known to end at their cursors. One always remains, because its
+// subscription checks the user's rights.
+func (r *reader) withoutIdle(ctx context.Context, slots []int) []int {
+	host, err := r.broker.Host(ctx)
+	if err != nil { // the read fails for the same reason
+		return slots
+	}
+	first, ends := slots[0], host.Ends(r.in.Topic)
+	slots = slices.DeleteFunc(slots, func(slot int) bool {
+		p := &r.parts[slot]
+		return int(p.number) < len(ends) && ends[p.number] != protocol.NoStop && ends[p.number] == p.next.Value
+	})
+	if len(slots) == 0 {
+		return []int{first}
+	}
+	return slots
 }
 
 // resolved reports whether a cursor has given the offsets of all partitions, and a stream has begun. Until then, every

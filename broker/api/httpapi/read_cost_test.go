@@ -123,3 +123,19 @@ func TestEveryPartitionGetsItsTurnBesideABacklog(t *testing.T) {
 		require.Regexp(t, `^\d+(\.1){15}~`, cursor)
 	})
 }
+
+func TestPagesDoNotAskIdlePartitions(t *testing.T) {
+	costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+		a.topic("t", 64)
+		want := a.publishPadded("?partition=40", 0, 1000)
+		cursor := a.ok(getMessages).Header.Get("Millrace-Cursor")
+		const pages = 10 // the last one is empty
+		_, requests := measure(func() {
+			for range pages {
+				cursor = a.ok(getMessages + "?cursor=" + cursor).Header.Get("Millrace-Cursor")
+			}
+		})
+		require.Regexp(t, fmt.Sprintf(`^(0\.){40}%d(\.0){23}~`, len(want)), cursor)
+		require.Less(t, requests/pages, 10)
+	})
+}

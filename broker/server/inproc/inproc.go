@@ -62,6 +62,7 @@ type Host interface {
 	HasOutage(topic string) bool                // whether a partition is unavailable
 	HasSubscriptions(topic string) bool
 	Topic(name string) clusterapi.LocalTopic // does not wait
+	Ends(topic string) []uint64              // see broker.Broker.Ends
 	// ConfirmFilter and FilterHeader are those of broker.Broker. They check no rights.
 	ConfirmFilter(ctx context.Context, topic, queue string) error
 	FilterHeader(topic, queue string) string
