@@ -1,4 +1,4 @@
-"""Measures the TypeScript and Python clients beside BullMQ, dramatiq and Celery. make benchmarks runs it."""
+"""Measures the TypeScript and Python clients beside job libraries and Kafka's clients. make benchmarks runs it."""
 
 import argparse
 import contextlib
@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import median
 
@@ -31,6 +31,8 @@ PYTHON_LOADS = [("enqueue", 1), ("bulk", 1), ("work", 1), ("work", 8), ("result"
 BRIEF_TYPESCRIPT_LOADS = [("enqueue", 1), ("work", 1), ("work", 100)]
 BRIEF_PYTHON_LOADS = [("enqueue", 1), ("work", 8)]
 FLOW_LOADS = [("batch", 1), ("chain", 1)]
+STREAM_LOAD = ("stream", 1)
+KAFKA_WARM_UP_TURNS = 5  # for each of its clients
 TITLES = {
     "enqueue": "enqueue, {} at a time",
     "bulk": "enqueue lists of 1,000",
@@ -39,6 +41,7 @@ TITLES = {
     "result": "enqueue and await the result",
     "batch": "batch of 1,000 empty parts, with a callback",
     "chain": "chain of 100 steps",
+    "stream": "publish and read lists of 10,000",
 }
 
 cleanup = contextlib.ExitStack()
@@ -122,9 +125,13 @@ class Comparison:
         sides = [*self.ours.values(), *self.peers.values()]
         for load in self.loads:
             for side in reversed(sides) if number % 2 else sides:
+                self.before_turn()
                 rate = side.turn(load, seconds if number else seconds / 3)
                 if number:
                     side.rates[load].append(rate)
+
+    def before_turn(self) -> None:
+        pass
 
     def tables(self) -> str:
         text = ""
@@ -165,6 +172,26 @@ class FlowComparison(Comparison):
         return text + "\n"
 
 
+class StreamComparison(Comparison):
+    def __init__(self, name: str, ours: Side, peer: str, theirs: Side) -> None:
+        super().__init__([STREAM_LOAD], {name: ours}, peer, {"Kafka": theirs})
+
+    def round(self, number: int, seconds: float) -> None:
+        if number == 0:
+            self.peers["Kafka"].turn(STREAM_LOAD, KAFKA_WARM_UP_TURNS * seconds)
+        super().round(number, seconds)
+
+    def before_turn(self) -> None:
+        os.sync()  # or millrace's flushes would wait for the write-back of Kafka's files
+
+    def tables(self) -> str:
+        ((name, side),) = self.ours.items()
+        ours = side.rates[STREAM_LOAD]
+        theirs = self.peers["Kafka"].rates[STREAM_LOAD]
+        header = f"| {name} | msg/s | ratio to {self.peer} on Kafka |\n|---|---|---|\n"
+        return f"{header}| {TITLES['stream']} | {median(ours):,.0f} | {ratio(ours, theirs)} |\n\n"
+
+
 def ratios(ours: list[float], theirs: list[float]) -> list[float]:
     return [a / b for a, b in zip(ours, theirs, strict=True)]
 
@@ -181,17 +208,21 @@ def version(*command: str) -> str:
     return str(re.findall(r"\d+\.\d+\.[\w.-]+", subprocess.check_output(command, text=True))[0])
 
 
-def start_brief(millrace: str, data: Path) -> list[Comparison]:
-    """Starts the comparisons of the benchmarks page."""
+def start_brief(millrace: str, kafka: str, data: Path) -> Iterator[list[Comparison]]:
+    """Starts the comparisons of the benchmarks page, in stages: Kafka's clients use the CPU even while they wait."""
     redis = start_redis("everysec", data)
     node = ["node", HERE / "load.mjs"]
     python = [sys.executable, HERE / "load.py"]
     bullmq = {"everysec": Side(*node, redis)}
     dramatiq = {"everysec": Side(*python, "dramatiq", redis)}
-    return [
+    yield [
         Comparison(BRIEF_TYPESCRIPT_LOADS, {"TypeScript": Side(*node, millrace)}, "BullMQ", bullmq),
         Comparison(BRIEF_PYTHON_LOADS, {"Python": Side(*python, "Client", millrace)}, "dramatiq", dramatiq),
     ]
+    sides = [Side(sys.executable, HERE / "load_stream.py", address) for address in (millrace, kafka)]
+    yield [StreamComparison("Streams in Python", sides[0], "confluent-kafka", sides[1])]
+    sides = [Side("node", HERE / "load_stream.mjs", address) for address in (millrace, kafka)]
+    yield [StreamComparison("Streams in TypeScript", sides[0], "KafkaJS", sides[1])]
 
 
 def start_all(millrace: str, data: Path, only: str | None) -> list[Comparison]:
@@ -226,12 +257,15 @@ def start_all(millrace: str, data: Path, only: str | None) -> list[Comparison]:
 def measure(args: argparse.Namespace) -> str:
     data = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
     millrace = start_millrace(args.millrace, data)
-    comparisons = start_brief(millrace, data) if args.brief else start_all(millrace, data, args.only)
-    for number in range(args.turns + 1):
-        began = time.monotonic()
-        for comparison in comparisons:
-            comparison.round(number, args.seconds)
-        print(f"round {number} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+    stages = start_brief(millrace, args.brief, data) if args.brief else [start_all(millrace, data, args.only)]
+    comparisons: list[Comparison] = []
+    for stage in stages:
+        for number in range(args.turns + 1):
+            began = time.monotonic()
+            for comparison in stage:
+                comparison.round(number, args.seconds)
+            print(f"round {number} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+        comparisons += stage
     print("".join(c.verdicts() for c in comparisons), end="", file=sys.stderr)
     versions = [f"Redis {version('redis-server', '--version')}"]
     versions += dict.fromkeys(peer.version for c in comparisons for peer in c.peers.values())
@@ -242,7 +276,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("millrace", help="the broker's binary")
     choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--brief", action="store_true", help="only the rows of the benchmarks page")
+    choice.add_argument("--brief", metavar="KAFKA", help="the rows of the benchmarks page, with Kafka at HOST:PORT")
     choice.add_argument("--only", choices=["flows", "python", "tasks", "typescript"])
     parser.add_argument("--turns", type=int, default=5, help="of each side")
     parser.add_argument("--seconds", type=float, default=0.4, help="of a turn")

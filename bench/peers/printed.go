@@ -27,17 +27,27 @@ func (r *run) measurePrinted(ctx context.Context, t table) error {
 	return saveResult(t.file(r.results), result)
 }
 
-// printClients runs the comparison of the Python and TypeScript clients, whose loads are scripts in those languages.
-func printClients(flags ...string) func(*run, context.Context, table, io.Writer) error {
-	return func(r *run, ctx context.Context, t table, to io.Writer) error {
-		python := filepath.Join(r.tools, ".bench", "bin", "python3")
-		args := []string{"bench/clients/compare.py", peer.Program("millrace"),
-			"--turns", fmt.Sprint(t.turns), "--seconds", fmt.Sprint(t.turnTime.Seconds())}
-		c := exec.CommandContext(ctx, python, append(args, flags...)...)
-		c.Stdout, c.Stderr = to, os.Stderr
-		c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // so that it stops its servers
-		return c.Run()
+// printClients prints the published rows of the Python and TypeScript clients. Those of streams need Kafka.
+func (r *run) printClients(ctx context.Context, t table, to io.Writer) error {
+	if err := r.ensureKafka(ctx, workload{nodes: 1}); err != nil {
+		return err
 	}
+	return r.compareClients(ctx, t, to, "--brief", r.kafka.kafka.addr)
+}
+
+func (r *run) printMoreClients(ctx context.Context, t table, to io.Writer) error {
+	return r.compareClients(ctx, t, to)
+}
+
+// compareClients runs the comparison of the Python and TypeScript clients, whose loads are scripts in those languages.
+func (r *run) compareClients(ctx context.Context, t table, to io.Writer, flags ...string) error {
+	python := filepath.Join(r.tools, ".bench", "bin", "python3")
+	args := []string{"bench/clients/compare.py", peer.Program("millrace"),
+		"--turns", fmt.Sprint(t.turns), "--seconds", fmt.Sprint(t.turnTime.Seconds())}
+	c := exec.CommandContext(ctx, python, append(args, flags...)...)
+	c.Stdout, c.Stderr = to, os.Stderr
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // so that it stops its servers
+	return c.Run()
 }
 
 // printPartitions measures a cluster with many idle partitions. They are on tmpfs, because creating them on a disk

@@ -39,8 +39,8 @@ func allTables() []table {
 		table{name: "end-to-end", rows: []row{million()}}.publish(),
 		table{name: "fan-out", rows: fanOutRows()}.publish(),
 		{name: "failover", rows: failoverRows(), turns: 3, published: true}, // a turn is one fault
-		table{name: "clients", print: printClients("--brief")}.publish(),
-		{name: "clients-more", print: printClients(), turns: 5, turnTime: 400 * time.Millisecond},
+		table{name: "clients", print: (*run).printClients}.publish(),
+		{name: "clients-more", print: (*run).printMoreClients, turns: 5, turnTime: 400 * time.Millisecond},
 		{name: "fan-out-latency", rows: fanOutLatencyRows(), turns: 5, turnTime: time.Second},
 		{name: "commands", rows: commandRows(), turns: 15, turnTime: 2 * time.Second},
 		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn},
