@@ -8,6 +8,7 @@ import dataclasses
 import functools
 import inspect
 import json
+import operator
 import sys
 import types
 import typing
@@ -30,6 +31,8 @@ type Converter = Callable[[Any], object]
 _CACHE_SIZE = 1024  # types; a program can create any number of them
 _UNEVALUATED = object()  # stands for an alias that names what is not defined, or not yet
 _JSON_SCALARS = (str, int, float, bool, type(None))
+_SCALAR_KINDS = frozenset(_JSON_SCALARS)  # faster, but an annotation may have no hash
+_ATOMS = _SCALAR_KINDS | {UUID, Decimal}  # the usual types that have neither parts nor a zone
 _TIMES = (datetime, time)
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _SETS = {set: set, frozenset: frozenset, abc.Set: set, abc.MutableSet: set}
@@ -107,7 +110,7 @@ def is_json(value: Any) -> bool:
 def dump(value: Any) -> object:
     """Returns data for the JSON encoder, which refuses whatever is left that has no JSON form."""
     kind: type = type(value)  # isinstance would evaluate a lazy object, such as Django's
-    return value if kind in _JSON_SCALARS else _dumper(kind)(value)
+    return value if kind in _SCALAR_KINDS else _dumper(kind)(value)
 
 
 @functools.lru_cache(_CACHE_SIZE)
@@ -421,6 +424,8 @@ class _Dataclass:
         if names != self._accepted and not self._has_aliases:
             self._check_names(set(names))
         given = self._members.load(data)
+        if not self._computed and not self._has_aliases:
+            return self._kind(**given)
         computed = {name: given.pop(name) for name in self._computed if name in given}
         value = self._kind(**(as_arguments(self._kind, given) if self._has_aliases else given))
         for name, item in computed.items():
@@ -496,11 +501,14 @@ class Changes:
         if len(sent) != len(received):
             self.first = f"{type(sent).__name__} would arrive with another value"
             return
-        for before, after in zip(sent, received, strict=True):
+        for index, before in enumerate(sent):  # a zip with `strict` takes longer to start than a few fields take
+            after = received[index]
             kind: type = type(before)
             if type(before) is not type(after):
                 self.first = f"{kind.__name__} would arrive as {type(after).__name__}"
-            elif kind not in _JSON_SCALARS and (split := _splitter(kind)):
+            elif kind in _ATOMS and before == after:
+                continue
+            elif split := _splitter(kind):
                 self._compare(split(before), split(after))
             elif not (self._same_time(before, after) if issubclass(kind, _TIMES) else before == after):
                 self.first = f"{kind.__name__} would arrive with another value"
@@ -524,6 +532,8 @@ def _splitter(kind: type) -> Callable[[Any], Sequence[object]] | None:
         return lambda value: [*dict(value).items()]
     if dataclasses.is_dataclass(kind) and not issubclass(kind, Enum):
         names = _field_names(kind)
+        if len(names) > 1:  # only then does it return a tuple
+            return operator.attrgetter(*names)
         return lambda value: [getattr(value, name) for name in names]
     if issubclass(kind, dict | frozendict):
         return lambda value: [*value.items()]

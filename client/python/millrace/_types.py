@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import functools
 import json
 import operator
 import threading
@@ -87,6 +88,8 @@ def encode(value: object) -> str:
 
 def key_bytes(key: Key) -> bytes:
     """A UUID is encoded without JSON's quotes, so that it selects the same partition as its text."""
+    if isinstance(key, str):
+        return key.encode()
     return to_bytes(str(key) if isinstance(key, UUID) else key)
 
 
@@ -160,13 +163,17 @@ class Message:
         return json.loads(self.value)
 
 
+_parse_time = functools.lru_cache(1)(datetime.fromisoformat)  # the messages of a batch have the same time
+
+
 def _convert_fields(m: dict[str, Any]) -> None:
     """Turns the JSON form of a message into the attributes of a Message, in place."""
-    value = decode(m, "value")
+    text = m.get("value")
+    value = decode(m, "value") if text is None else text.encode()
     if "key" not in m:
         m["key"] = decode(m, "key")
         m.pop("key_base64", None)
-    m["timestamp"] = datetime.fromisoformat(m["timestamp"])
+    m["timestamp"] = _parse_time(m["timestamp"])
     m["priority"] = m.pop("lane", "normal")
     m["headers"] = _decode_headers(m) if m["headers"] else {}
     m["value"] = value or b""
@@ -174,15 +181,26 @@ def _convert_fields(m: dict[str, Any]) -> None:
     m.pop("value_base64", None)
 
 
+def instances[T](kind: type[T], attributes: list[dict[str, Any]]) -> list[T]:
+    """Makes each dictionary an object's own, because a frozen class has a slow constructor."""
+    new, assign = object.__new__, object.__setattr__
+    objects = [new(kind) for _ in attributes]
+    for instance, own in zip(objects, attributes, strict=True):
+        assign(instance, "__dict__", own)
+    return objects
+
+
 def decode_page(lines: bytearray) -> list[Message]:
-    """Parses all lines at once, and makes each dictionary a message's own: a frozen class has a slow constructor."""
-    messages = []
-    for m in json.loads(b"[" + lines.rstrip().replace(b"\n", b",") + b"]"):
+    """Parses all lines at once."""
+    array = lines.replace(b"\n", b",")
+    if array.endswith(b","):
+        array.pop()  # in place, because each copy of a page needs fresh memory
+    array[:0] = b"["
+    array += b"]"
+    messages = json.loads(array)
+    for m in messages:
         _convert_fields(m)
-        message = object.__new__(Message)
-        object.__setattr__(message, "__dict__", m)
-        messages.append(message)
-    return messages
+    return instances(Message, messages)
 
 
 class _Event(threading.Event):
