@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"iter"
@@ -34,7 +35,7 @@ var ignoredFields = []string{"topic", "partition", "offset", "timestamp", "attem
 
 // jsonField is a member of a JSON object.
 type jsonField struct {
-	name  string
+	name  []byte
 	value json.RawMessage
 }
 
@@ -97,7 +98,7 @@ func (o Object) CheckIgnored() error {
 		return errors.New(`"partition" would be ignored: a line cannot choose its partition; choose one for all lines, or give a "key"`)
 	}
 	for _, f := range o {
-		if slices.Contains(ignoredFields, f.name) {
+		if slices.Contains(ignoredFields, string(f.name)) {
 			return fmt.Errorf(`%q would be ignored; only the output of a read, which has an "offset", may have that field`, f.name)
 		}
 	}
@@ -123,7 +124,8 @@ func (o Object) Message() (m client.Message, err error) {
 	}
 	id, err := Bytes(o.Get("id"))
 	if err == nil && id != nil {
-		m.ID, err = string(id), CheckID(string(id))
+		m.ID = string(id)
+		err = CheckID(m.ID)
 	}
 	if err != nil {
 		return m, fmt.Errorf(`"id": %w`, err)
@@ -175,11 +177,7 @@ func Items(text []byte) iter.Seq[[]byte] {
 		for i := 1; i < len(text); i++ {
 			switch c := text[i]; {
 			case c == '"':
-				for i++; text[i] != '"'; i++ {
-					if text[i] == '\\' {
-						i++
-					}
-				}
+				i = closingQuote(text, i)
 			case c == '{' || c == '[':
 				depth++
 			case depth > 0 && (c == '}' || c == ']'):
@@ -190,6 +188,20 @@ func Items(text []byte) iter.Seq[[]byte] {
 				}
 				from = i + 1
 			}
+		}
+	}
+}
+
+// closingQuote returns the index of the quote that ends the valid JSON string at text[opening].
+func closingQuote(text []byte, opening int) int {
+	for i := opening; ; {
+		i += 1 + bytes.IndexByte(text[i+1:], '"')
+		backslashes := 0
+		for text[i-1-backslashes] == '\\' {
+			backslashes++
+		}
+		if backslashes%2 == 0 {
+			return i
 		}
 	}
 }
@@ -213,7 +225,7 @@ func parseJSONObject(text []byte, limit int) (Object, error) {
 	if text[0] != '{' {
 		return nil, errors.New("not a JSON object")
 	}
-	object, quoted := make(Object, 0, 8), []byte(nil)
+	object, quoted := make(Object, 0, 4), []byte(nil)
 	for item := range Items(text) {
 		if quoted == nil {
 			quoted = item
@@ -226,7 +238,7 @@ func parseJSONObject(text []byte, limit int) (Object, error) {
 		if len(name) > protocol.MaxHeaders {
 			return nil, fmt.Errorf("the name %.40q has %d bytes", name, len(name))
 		}
-		if object, quoted = append(object, jsonField{string(name), item}), nil; len(object) == limit {
+		if object, quoted = append(object, jsonField{name, item}), nil; len(object) == limit {
 			break
 		}
 	}
@@ -236,7 +248,7 @@ func parseJSONObject(text []byte, limit int) (Object, error) {
 // Get returns the value of a member, or nil if there is none.
 func (o Object) Get(name string) json.RawMessage {
 	for _, f := range o {
-		if f.name == name {
+		if string(f.name) == name {
 			return f.value
 		}
 	}
@@ -249,10 +261,12 @@ func (o Object) checkNames(known, ignored []string) error {
 		if len(known) == 0 {
 			return fmt.Errorf("unknown field %.100q (there are no fields)", f.name)
 		}
-		if !slices.Contains(known, f.name) && !slices.Contains(ignored, f.name) {
-			return fmt.Errorf("unknown field %.100q (the fields are %s)%s", f.name, strings.Join(known, ", "), parse.Suggestion(strings.TrimSpace(f.name), known))
+		name := string(f.name)
+		if !slices.Contains(known, name) && !slices.Contains(ignored, name) {
+			hint := parse.Suggestion(string(bytes.TrimSpace(f.name)), known)
+			return fmt.Errorf("unknown field %.100q (the fields are %s)%s", f.name, strings.Join(known, ", "), hint)
 		}
-		if o[:i].Get(f.name) != nil {
+		if o[:i].Get(name) != nil {
 			return fmt.Errorf("the field %q is given twice", f.name)
 		}
 	}
@@ -334,7 +348,7 @@ func Headers(value json.RawMessage) (headers []client.Header, err error) {
 			if err != nil {
 				return nil, fmt.Errorf("%.100q: %w", f.name, err)
 			}
-			headers = append(headers, client.Header{Name: f.name, Value: b})
+			headers = append(headers, client.Header{Name: string(f.name), Value: b})
 		}
 		return headers, err
 	}
@@ -383,9 +397,10 @@ func Bytes(value json.RawMessage) ([]byte, error) {
 	case bytes.IndexByte(value, '\\') < 0:
 		return value[1 : len(value)-1], nil
 	}
-	var text string
-	err := Unmarshal(value, &text)
-	return []byte(text), err
+	if err := CheckSurrogates(value); err != nil {
+		return nil, err
+	}
+	return jsontext.AppendUnquote(make([]byte, 0, len(value)), []byte(value)) // json.Unmarshal would copy it thrice
 }
 
 // Unmarshal is json.Unmarshal for valid JSON, and refuses unpaired surrogates.

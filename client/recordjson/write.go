@@ -68,6 +68,14 @@ func appendBytes(dst []byte, name string, b []byte) []byte {
 	return append(dst, '"')
 }
 
+// isPlain marks the bytes that a JSON string holds as they are. One lookup is faster than four comparisons.
+var isPlain = func() (table [256]bool) {
+	for c := ' '; c < utf8.RuneSelf; c++ {
+		table[c] = c != '"' && c != '\\'
+	}
+	return table
+}()
+
 // AppendString appends UTF-8 as a JSON string. Other bytes become U+FFFD.
 func AppendString(dst, s []byte) []byte {
 	const hex = "0123456789abcdef"
@@ -75,7 +83,7 @@ func AppendString(dst, s []byte) []byte {
 	from := 0
 	for i := 0; i < len(s); {
 		c := s[i]
-		if c >= 0x20 && c != '"' && c != '\\' && c < utf8.RuneSelf {
+		if isPlain[c] {
 			i++
 			continue
 		}

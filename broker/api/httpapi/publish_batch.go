@@ -169,6 +169,7 @@ func (b *batch) read(x *exchange) error {
 	b.messages = make([]newMessage, len(lines))
 	b.results = make([]publishResult, len(lines))
 	b.positions = make([]uint64, len(lines))
+	b.valid = make([]int, 0, len(lines))
 	now := x.now()
 	for i, line := range lines {
 		b.messages[i], err = b.parse(line, now)
