@@ -242,7 +242,7 @@ func TestArchiveWithWrongContentsListIsRefused(t *testing.T) {
 		"other totals":    {"but lists", edited(backupfile.ContentsName, `"total":{"files":`, `"total":{"files":1`)},
 		"no totals":       {"is truncated", edited(backupfile.ContentsName, `"total"`, `"partition"`)},
 		"no such line":    {"invalid line", edited(backupfile.ContentsName, `"file"`, `"fire"`)},
-		"a long line": {"token too long", func(t *testing.T, l []piece) []piece {
+		"a long line": {"has a line of more than", func(t *testing.T, l []piece) []piece {
 			l[len(l)-1].body = append([]byte(`{"file":{"name":"`+strings.Repeat("x", backupfile.MaxLine)+`"}}`+"\n"), l[len(l)-1].body...)
 			return l
 		}},

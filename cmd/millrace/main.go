@@ -6,14 +6,20 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/benchmark"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/memlimit"
 )
 
 func main() {
+	// Otherwise the garbage of a large input could exhaust a small container before that input is refused.
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(memlimit.Current())
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	benchmark.Revision = revision
 	// The first signal ends the command by its context. The next one ends the

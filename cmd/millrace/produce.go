@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 var produceCommand = cli.Command{
@@ -374,10 +375,15 @@ func (o *produceOptions) read(arguments []string) (values [][]byte, names []stri
 	for n, a := range arguments {
 		values, names = append(values, []byte(a)), append(names, fmt.Sprintf("message %d", n+1))
 	}
+	size := 0
 	for _, name := range o.files {
 		b, err := readMessageFile(name)
 		if err != nil {
 			return nil, nil, err
+		}
+		size += len(b)
+		if err := txn.CheckSize(size); err != nil && o.atomic {
+			return nil, nil, fmt.Errorf("stopped at %s, and nothing was sent: %w", name, err)
 		}
 		values, names = append(values, b), append(names, name)
 	}

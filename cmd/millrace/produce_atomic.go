@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -51,11 +52,10 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 		input = &lfEndings{in: input}
 	}
 	err := in.each(input, func(line []byte) (err error) {
-		line = append([]byte{}, line...) // the reader reuses its buffer; an empty line must not become a nil value
 		if o.json() {
 			err = t.addJSON(line)
 		} else {
-			err = t.addPlain(line)
+			err = t.addPlain(append([]byte{}, line...)) // the reader reuses line; an empty one is no tombstone
 		}
 		if err == nil {
 			number++
@@ -89,14 +89,25 @@ func (t *transaction) addJSON(line []byte) error {
 			return errors.New(`"topic" is not a string`)
 		}
 	}
+	// The reader reuses line. A copy of all of it could take far more memory than the message.
+	m.Key, m.Value = bytes.Clone(m.Key), bytes.Clone(m.Value)
+	for i := range m.Headers {
+		m.Headers[i].Value = bytes.Clone(m.Headers[i].Value)
+	}
 	return t.add(m)
 }
 
 // add adds a message to the transaction --count times. It checks the size limit after each copy, so that too much input
 // fails before all of it is in memory.
-func (t *transaction) add(m client.Message) error {
+func (t *transaction) add(m client.Message) (err error) {
+	var headers protocol.Headers
+	for _, h := range m.Headers {
+		if headers, err = headers.Append(h.Name, h.Value); err != nil {
+			return err
+		}
+	}
 	for range t.o.count {
-		t.size += protocol.RecordSize(m.Key, m.Value, nil)
+		t.size += protocol.RecordSize(m.Key, m.Value, headers)
 		if err := txn.CheckSize(t.size); err != nil {
 			return err
 		}

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -23,6 +25,7 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 			{lines + `{"topic":"no good","value":""}`, "--input json --line-topics", "no message was stored"},
 			{"6\n" + strings.Repeat("x", 1<<20+1), "", "no message was stored"},
 			{strings.Repeat("x", 1<<20), "--count 4", "bytes of a transaction"},
+			{"6", "--count 5000 -H a:" + strings.Repeat("x", 1000), "line 1 of standard input, and nothing was sent"},
 			{"6", "--id x", "cannot be used with --id"},
 			{`{"id":"x","value":""}`, "--input json", "cannot have an ID"},
 			{"6", "--line-topics", "needs --atomic and --input json"},
@@ -35,4 +38,13 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 		require.Equal(t, "|1;|2;k|3;k|;|4;", must(t, b, "", "consume", "a", "-f", "%k|%s;"))
 		require.Equal(t, "5;", must(t, b, "", "consume", "b", "-f", "%s;"))
 	})
+}
+
+func TestProduceAtomicReadsNoFileBeyondItsLimit(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "large")
+	require.NoError(t, os.WriteFile(file, make([]byte, 3<<20), 0o600))
+	o := &produceOptions{atomic: true}
+	o.files = append(o.files, file, file, file+".missing")
+	_, _, err := o.read(nil)
+	require.ErrorContains(t, err, "bytes of a transaction")
 }

@@ -1,6 +1,7 @@
 package textfile
 
 import (
+	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -20,6 +21,17 @@ func TestReadAllStopsAtItsLimit(t *testing.T) {
 		require.ErrorContains(t, err, "input is larger than the limit")
 		require.Equal(t, 1, longer.Len())
 	}
+}
+
+func TestDecodingUTF16TakesOnlyTheMemoryOfItsResult(t *testing.T) {
+	const characters = 1 << 18
+	data := []byte("\xff\xfe" + strings.Repeat("x\x00", characters))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	text := Decode(data)
+	runtime.ReadMemStats(&after)
+	require.Len(t, text, characters)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*characters))
 }
 
 func TestCutLineAgreesWithLines(t *testing.T) {

@@ -8,10 +8,11 @@ package textfile
 import (
 	"bytes"
 	"encoding/binary"
-	"slices"
+	"iter"
 	"strings"
 	"unicode"
 	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // bomUTF8 is the byte order mark of UTF-8.
@@ -79,16 +80,37 @@ func decodeUTF16(data []byte) (text []byte, ok bool) {
 	if order == nil || len(data)%2 != 0 {
 		return nil, false
 	}
-	var units []uint16
-	for pair := range slices.Chunk(data[2:], 2) {
-		units = append(units, order.Uint16(pair))
+	// Counting first spares a large file the copies of a growing slice.
+	size := 0
+	for r := range utf16Runes(data[2:], order) {
+		if utf16.IsSurrogate(r) || isBinary(r) {
+			return nil, false
+		}
+		size += utf8.RuneLen(r)
 	}
-	runes := utf16.Decode(units)
-	paired := slices.Equal(utf16.Encode(runes), units) // Decode replaces an unpaired surrogate
-	if !paired || slices.ContainsFunc(runes, isBinary) {
-		return nil, false
+	text = make([]byte, 0, size)
+	for r := range utf16Runes(data[2:], order) {
+		text = utf8.AppendRune(text, r)
 	}
-	return []byte(string(runes)), true
+	return text, true
+}
+
+// utf16Runes yields the characters of complete code units. An unpaired surrogate is yielded as it is.
+func utf16Runes(units []byte, order binary.ByteOrder) iter.Seq[rune] {
+	return func(yield func(rune) bool) {
+		for i := 0; i < len(units); i += 2 {
+			r := rune(order.Uint16(units[i:]))
+			if utf16.IsSurrogate(r) && i+2 < len(units) {
+				if pair := utf16.DecodeRune(r, rune(order.Uint16(units[i+2:]))); pair != unicode.ReplacementChar {
+					r = pair
+					i += 2
+				}
+			}
+			if !yield(r) {
+				return
+			}
+		}
+	}
 }
 
 // isBinary reports whether r is a noncharacter, or a control character other than white space and ESC.

@@ -3,6 +3,7 @@ package access
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
@@ -10,8 +11,12 @@ import (
 	"unicode"
 )
 
+// maxListingProblems bounds the report on a listing.
+const maxListingProblems = 100
+
 // ParseACLListing returns one rule for each ACL in the output of kafka-acls.sh --list, and an error for each ACL that has
-// none. It stops at a line of another form, which may be a damaged deny or the heading of another resource.
+// none. It stops at a line of another form, which may be a damaged deny or the heading of another resource. It also
+// stops after maxListingProblems errors, and after more ACLs than a broker can hold.
 func ParseACLListing(in io.Reader) (rules []Rule, problems []error) {
 	resourceLine := regexp.MustCompile("^Current ACLs for resource `ResourcePattern\\(resourceType=(\\w+), name=(.*), patternType=(\\w+)\\)`:$")
 	entryLine := regexp.MustCompile(`^\(principal=(.*), host=(.*), operation=(\w+), permissionType=(\w+)\)$`)
@@ -20,7 +25,8 @@ func ParseACLListing(in io.Reader) (rules []Rule, problems []error) {
 	olderEntryLine := regexp.MustCompile(`^(.*) has (\w+) permission for operations: (\w+) from hosts: (.*)$`)
 	var acl ACL
 	lines := bufio.NewScanner(in)
-	for number := 1; lines.Scan(); number++ {
+	number := 1
+	for ; lines.Scan(); number++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || strings.HasPrefix(line, "ACLs for principal `") {
 			continue
@@ -49,8 +55,17 @@ func ParseACLListing(in io.Reader) (rules []Rule, problems []error) {
 		} else {
 			rules = append(rules, rule)
 		}
+		if len(problems) == maxListingProblems {
+			return nil, append(problems, fmt.Errorf("the lines after line %d were not checked", number))
+		}
+		if len(rules) > MaxRules {
+			return nil, append(problems, fmt.Errorf("line %d: a broker holds at most %d ACLs", number, MaxRules))
+		}
 	}
-	if err := lines.Err(); err != nil {
+	switch err := lines.Err(); {
+	case errors.Is(err, bufio.ErrTooLong):
+		problems = append(problems, fmt.Errorf("line %d is longer than %d bytes", number, bufio.MaxScanTokenSize))
+	case err != nil:
 		problems = append(problems, err)
 	}
 	return rules, problems

@@ -35,3 +35,17 @@ func TestBlankLinesAndTheHeadingOfAPrincipalAreSkipped(t *testing.T) {
 	require.Empty(t, problems)
 	require.Equal(t, []Rule{{Name: "shop", Pattern: "orders", Rights: KafkaACL | ACLRead}}, rules)
 }
+
+func TestAListingIsReadOnlyUpToItsLimits(t *testing.T) {
+	const heading = "Current ACLs for resource `Topic:t`:\n"
+	const acl = "(principal=User:a, host=*, operation=READ, permissionType=ALLOW)\n"
+	for want, lines := range map[string]string{
+		"the lines after line 101 were not checked":     strings.Repeat(strings.Replace(acl, "READ", "X", 1), 200),
+		"line 50002: a broker holds at most 50000 ACLs": strings.Repeat(acl, MaxRules+1),
+		"line 2 is longer than 65536 bytes":             strings.Repeat("x", 100_000),
+	} {
+		_, problems := ParseACLListing(strings.NewReader(heading + lines))
+		require.NotEmpty(t, problems)
+		require.EqualError(t, problems[len(problems)-1], want)
+	}
+}

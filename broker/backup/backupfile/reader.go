@@ -239,10 +239,11 @@ func (a *reader) contents() error {
 			return refuse("%s: invalid line", ContentsName)
 		}
 	}
-	if err := lines.Err(); err != nil {
+	switch err := lines.Err(); {
+	case errors.Is(err, bufio.ErrTooLong):
+		return refuse("%s has a line of more than %d bytes", ContentsName, MaxLine)
+	case err != nil:
 		return broken(err)
-	}
-	switch {
 	case matched < len(a.got.files):
 		return refuse("%q is not listed in its contents", a.got.files[matched].Name)
 	case !ended:

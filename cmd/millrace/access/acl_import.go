@@ -44,7 +44,7 @@ var ACLImport = cli.Command{
 	},
 }
 
-// readACLs reads a listing of Kafka ACLs from a file, or from standard input for -. It prints every line that it cannot
+// readACLs reads a listing of Kafka ACLs from a file, or from standard input for -. It prints the lines that it cannot
 // parse and then fails, so that nothing is imported in part.
 func readACLs(c *cli.Call, name string) ([]access.Rule, error) {
 	in := c.Stdin

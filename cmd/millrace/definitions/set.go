@@ -98,14 +98,11 @@ func Read(ctx context.Context, c *cli.Call, names ...string) (*Set, error) {
 		if err != nil {
 			return nil, err
 		}
-		before := len(found)
-		sections := parseSections(name, text, &found)
-		if len(sections) == 0 && len(found) == before {
+		before, declared := len(found), len(set.declared)
+		parseSections(name, text, &found, func(s *section) { set.add(s, &found) })
+		if len(set.declared) == declared && len(found) == before {
 			// A failed export leaves such a file, which would pass every check for drift.
 			found.add(place{name, 1}, errors.New("the file declares nothing"))
-		}
-		for _, s := range sections {
-			set.add(s, &found)
 		}
 		slices.SortStableFunc(found[before:], func(a, b config.Problem) int { return a.Origin.Line - b.Origin.Line })
 	}

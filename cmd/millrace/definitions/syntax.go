@@ -13,12 +13,17 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/internal/textfile"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // This file splits a file into sections and entries. Quotes and comments are those of the broker's configuration.
 
 // maxLineBytes is far more than any value needs, and spares a wrong file the copies that parsing a line makes.
+// It also bounds a document of several lines.
 const maxLineBytes = 8 << 20
+
+// maxEntries bounds a section. The longest that a broker accepts is a user with all rules.
+const maxEntries = 2 * access.MaxRules
 
 // place is a line of a file.
 type place struct {
@@ -79,11 +84,18 @@ type entry struct {
 	value string // without quotes and comment; for a rule, the text as it was written
 }
 
-// parseSections reads the text of a file.
-func parseSections(file string, text []byte, found *problems) (sections []*section) {
+// parseSections reads the text of a file, and passes each section to take once it is complete. It stops at maxProblems,
+// so a wrong file is not read to its end.
+func parseSections(file string, text []byte, found *problems, take func(*section)) {
 	rest := textfile.Decode(text)
 	var current *section
-	for number := 1; len(rest) > 0; number++ {
+	hasHeader := false // that of current is valid
+	finish := func() {
+		if hasHeader {
+			take(current)
+		}
+	}
+	for number := 1; len(rest) > 0 && len(*found) < maxProblems; number++ {
 		var raw []byte
 		if raw, rest = textfile.CutLine(rest); len(raw) == 0 {
 			continue
@@ -91,25 +103,27 @@ func parseSections(file string, text []byte, found *problems) (sections []*secti
 		at := place{file, number}
 		if len(raw) > maxLineBytes {
 			found.add(at, fmt.Errorf("the line is longer than %d bytes", maxLineBytes))
-			return nil
+			return
 		}
 		line := string(bytes.TrimSpace(textfile.TrimBOM(raw))) // concatenated files have a byte order mark each
 		switch {
 		case strings.Contains(line, "\x00"):
 			found.add(at, errors.New("the file has NUL bytes; save it as UTF-8"))
-			return nil
+			return
 		case isComment(line):
 		case !utf8.ValidString(line):
 			found.add(at, errors.New("the line is not UTF-8; save the file as UTF-8"))
 		case line[0] == '[':
+			finish()
 			current = &section{at: at}
-			if err := current.parseHeader(line); err != nil {
-				found.add(at, err)
-				continue
-			}
-			sections = append(sections, current)
+			err := current.parseHeader(line)
+			found.add(at, err)
+			hasHeader = err == nil
 		case current == nil:
 			found.add(at, errors.New("expected a section first, such as [topic NAME]"))
+		case len(current.entries) == maxEntries:
+			found.add(current.at, fmt.Errorf("the section has more than %d settings", maxEntries))
+			return
 		default:
 			e, extraLines, err := parseEntry(line, rest)
 			for range extraLines {
@@ -124,7 +138,7 @@ func parseSections(file string, text []byte, found *problems) (sections []*secti
 			current.entries = append(current.entries, e)
 		}
 	}
-	return sections
+	finish()
 }
 
 // isComment reports whether a text is empty, or only a comment.
@@ -185,6 +199,9 @@ func parseDocument(text string, following []byte) (document string, extraLines i
 			end = len(following) - len(rest) + len(line)
 		}
 		rest = after
+	}
+	if end > maxLineBytes {
+		return "", extraLines, fmt.Errorf("the document is longer than %d bytes", maxLineBytes)
 	}
 	if end > 0 {
 		text += "\n" + textfile.WithLF(following[:end])
