@@ -715,3 +715,18 @@ func TestGroupWorkPausesBetweenCommitsAndCommitsAtAStop(t *testing.T) {
 		require.Equal(t, []uint64{25}, committedOffsets(t, c))
 	})
 }
+
+func TestGroupWorkCommitsItsInitialPositionWithoutAPause(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const partitions = 16
+		c, _ := loggedClient(t, partitions)
+		share(t, c, partitions, 3)
+		assigned := make(chan struct{}, partitions)
+		hooks := client.GroupHooks{Assigned: func(string, []uint32) { assigned <- struct{}{} }}
+		g := joinGroup(t, c, client.InitialPosition(protocol.End), client.WithGroupHooks(hooks))
+		startGroupWork(t, g, acceptRecords)
+		<-assigned
+		testenv.Sleep(60 * time.Millisecond)
+		require.Equal(t, slices.Repeat([]uint64{3}, partitions), committedOffsets(t, c))
+	})
+}

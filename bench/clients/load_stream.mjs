@@ -1,6 +1,6 @@
 // One side of the benchmark of streams in TypeScript: node load_stream.mjs http://HOST:PORT for millrace, or HOST:PORT
 // for KafkaJS. Its protocol is that of load.mjs. A turn publishes a list of keyed messages, waits until it has read
-// them, and repeats that. All options are the defaults.
+// them, and repeats that. KafkaJS commits no offsets, like millrace's reader. Other options are the defaults.
 import { on, EventEmitter } from 'node:events';
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -10,6 +10,7 @@ const topic = `stream-${process.pid}`;
 const partitions = 12;
 const keys = Array.from({ length: 10_000 }, (_, number) => String(number));
 const value = 'x'.repeat(100);
+const kafkajsSend = 1000; // messages; the time of one send grows with their square
 
 const newMessages = () => keys.map(key => ({ key, value }));
 const versionOf = path => createRequire(import.meta.url)(`${path}/package.json`).version;
@@ -42,11 +43,18 @@ async function kafkajs() {
   const batches = on(arrivals, 'batch');
   consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || arrivals.emit('error', payload.error));
   return {
-    publish: () => producer.send({ topic, messages: newMessages() }),
+    publish() {
+      const messages = newMessages();
+      const sends = [];
+      for (let i = 0; i < messages.length; i += kafkajsSend) {
+        sends.push(producer.send({ topic, messages: messages.slice(i, i + kafkajsSend) }));
+      }
+      return Promise.all(sends);
+    },
     async join() {
       await consumer.connect();
       await consumer.subscribe({ topic, fromBeginning: true });
-      await consumer.run({ eachBatch: async ({ batch }) => arrivals.emit('batch', batch) });
+      await consumer.run({ autoCommit: false, eachBatch: async ({ batch }) => arrivals.emit('batch', batch) });
     },
     read: async () => (await batches.next()).value[0].messages,
     version: `KafkaJS ${versionOf('kafkajs')}`,

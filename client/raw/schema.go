@@ -3,7 +3,6 @@ package raw
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 
@@ -18,6 +17,9 @@ type SchemaCheck struct {
 	Checked  uint64 // messages and recurring schedules
 	Failed   uint64
 	Failures []SchemaFailure // the first 20
+
+	// Incomplete counts the partitions that are unavailable, or whose latest messages an open transaction hides.
+	Incomplete int
 }
 
 // SchemaFailure is a stored message, or the message of a recurring schedule, that a schema would refuse.
@@ -41,16 +43,12 @@ func (c Client) CheckSchema(ctx context.Context, topic string, document []byte, 
 	if err != nil {
 		return check, err
 	}
-	// protocol.End stops before an open transaction, for which a read would wait.
-	ends, err := c.Offsets(ctx, topic, protocol.End)
+	ends, err := c.readableEnds(ctx, &check, topic)
 	if err != nil {
 		return check, err
 	}
 	share := shareOf(recent, ends)
 	for _, p := range ends {
-		if p.Status != protocol.OK {
-			return check, fmt.Errorf("client: check %s/%d: %w", topic, p.Partition, p.Status)
-		}
 		if p.Offset <= p.Start || recent == 0 {
 			continue
 		}
@@ -68,6 +66,33 @@ func (c Client) CheckSchema(ctx context.Context, topic string, document []byte, 
 		}
 	}
 	return check, nil
+}
+
+// readableEnds returns how far each partition with messages can be read without waiting, and sets check.Incomplete.
+func (c Client) readableEnds(ctx context.Context, check *SchemaCheck, topic string) ([]protocol.PartitionOffsets, error) {
+	info, err := c.DescribeTopic(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	var filled []uint32
+	for n, p := range info.Partitions {
+		switch {
+		case p.State == protocol.PartitionFailed && p.End == 0: // as one without a leader is described
+			check.Incomplete++
+		case p.End > p.Start:
+			filled = append(filled, uint32(n))
+		}
+	}
+	if len(filled) == 0 {
+		return nil, nil
+	}
+	ends, err := c.Offsets(ctx, topic, protocol.End, filled...) // that position is before any open transaction
+	for _, p := range ends {
+		if p.Status != protocol.OK || p.Offset < info.Partitions[p.Partition].End {
+			check.Incomplete++
+		}
+	}
+	return ends, err
 }
 
 // shareOf returns the most messages to take from one partition so that all partitions together give total. Partitions

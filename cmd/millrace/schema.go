@@ -134,6 +134,8 @@ func checkBeforeSet(ctx context.Context, c *cli.Call, cl *client.Client, documen
 		if !anyway {
 			return errors.New("nothing was changed: the broker would refuse such messages; --yes sets the schema anyway, and --mode warn only counts them")
 		}
+	case check.Incomplete > 0:
+		printSchemaCheck(c.Stderr, &check)
 	}
 	return nil
 }
@@ -151,6 +153,10 @@ func printSchemaCheck(w io.Writer, check *raw.SchemaCheck) {
 		fmt.Fprintf(w, "and %d more\n", more)
 	}
 	fmt.Fprintf(w, "%s checked, %d failed\n", display.Count(check.Checked, "message"), check.Failed)
+	if check.Incomplete > 0 {
+		fmt.Fprintf(w, "the latest messages of %s were not checked: a transaction is open, or there is no leader\n",
+			cli.Plural(check.Incomplete, "partition"))
+	}
 }
 
 var schemaCheckCommand = cli.Command{
@@ -192,10 +198,11 @@ var schemaCheckCommand = cli.Command{
 }
 
 type schemaCheckFacts struct {
-	Topic    string               `json:"topic"`
-	Checked  uint64               `json:"checked"`
-	Failed   uint64               `json:"failed"`
-	Failures []schemaFailureFacts `json:"failures"`
+	Topic      string               `json:"topic"`
+	Checked    uint64               `json:"checked"`
+	Incomplete int                  `json:"incomplete_partitions,omitzero"`
+	Failed     uint64               `json:"failed"`
+	Failures   []schemaFailureFacts `json:"failures"`
 }
 
 type schemaFailureFacts struct {
@@ -210,6 +217,7 @@ type schemaFailureFacts struct {
 // has the schedule's name in place of an address.
 func schemaCheckFactsOf(topic string, check *raw.SchemaCheck) schemaCheckFacts {
 	facts := schemaCheckFacts{Topic: topic, Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailureFacts{}}
+	facts.Incomplete = check.Incomplete
 	for _, f := range check.Failures {
 		one := schemaFailureFacts{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}
 		if f.Cron == "" {

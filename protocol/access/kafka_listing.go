@@ -24,6 +24,7 @@ func ParseACLListing(in io.Reader) (rules []Rule, problems []error) {
 	olderResourceLine := regexp.MustCompile("^Current ACLs for resource `(\\w+):(?:(LITERAL|PREFIXED):)?(.*)`:$")
 	olderEntryLine := regexp.MustCompile(`^(.*) has (\w+) permission for operations: (\w+) from hosts: (.*)$`)
 	var acl ACL
+	stored := make(map[Rule]bool) // ACLs that differ only in their operation become one rule
 	lines := bufio.NewScanner(in)
 	number := 1
 	for ; lines.Scan(); number++ {
@@ -54,12 +55,13 @@ func ParseACLListing(in io.Reader) (rules []Rule, problems []error) {
 			problems = append(problems, fmt.Errorf("line %d: %w", number, err))
 		} else {
 			rules = append(rules, rule)
+			stored[RuleKey(rule)] = true
 		}
 		if len(problems) == maxListingProblems {
 			return nil, append(problems, fmt.Errorf("the lines after line %d were not checked", number))
 		}
-		if len(rules) > MaxRules {
-			return nil, append(problems, fmt.Errorf("line %d: a broker holds at most %d ACLs", number, MaxRules))
+		if len(stored) > MaxRules {
+			return nil, append(problems, fmt.Errorf("line %d: a broker holds at most %d rules", number, MaxRules))
 		}
 	}
 	switch err := lines.Err(); {

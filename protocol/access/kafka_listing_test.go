@@ -1,6 +1,7 @@
 package access
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -39,10 +40,16 @@ func TestBlankLinesAndTheHeadingOfAPrincipalAreSkipped(t *testing.T) {
 func TestAListingIsReadOnlyUpToItsLimits(t *testing.T) {
 	const heading = "Current ACLs for resource `Topic:t`:\n"
 	const acl = "(principal=User:a, host=*, operation=READ, permissionType=ALLOW)\n"
+	var manyUsers strings.Builder
+	for i := range MaxRules + 1 {
+		manyUsers.WriteString(strings.Replace(acl, "User:a", "User:a"+strconv.Itoa(i), 1))
+	}
+	_, problems := ParseACLListing(strings.NewReader(heading + strings.Repeat(acl, MaxRules+1)))
+	require.Empty(t, problems, "these are one rule")
 	for want, lines := range map[string]string{
-		"the lines after line 101 were not checked":     strings.Repeat(strings.Replace(acl, "READ", "X", 1), 200),
-		"line 50002: a broker holds at most 50000 ACLs": strings.Repeat(acl, MaxRules+1),
-		"line 2 is longer than 65536 bytes":             strings.Repeat("x", 100_000),
+		"the lines after line 101 were not checked":      strings.Repeat(strings.Replace(acl, "READ", "X", 1), 200),
+		"line 50002: a broker holds at most 50000 rules": manyUsers.String(),
+		"line 2 is longer than 65536 bytes":              strings.Repeat("x", 100_000),
 	} {
 		_, problems := ParseACLListing(strings.NewReader(heading + lines))
 		require.NotEmpty(t, problems)

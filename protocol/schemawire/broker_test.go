@@ -396,7 +396,7 @@ func TestSchemaCheckDoesNotWaitForAnOpenTransaction(t *testing.T) {
 
 		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
 		require.NoError(t, err)
-		require.Equal(t, raw.SchemaCheck{Checked: 1}, check)
+		require.Equal(t, raw.SchemaCheck{Checked: 1, Incomplete: 1}, check)
 		require.NoError(t, tx.Commit(t.Context()), "it has not timed out meanwhile")
 	})
 }

@@ -134,9 +134,10 @@ type checkSchemaInput struct {
 }
 
 type schemaCheck struct {
-	Checked  uint64          `json:"checked"`
-	Failed   uint64          `json:"failed"`
-	Failures []schemaFailure `json:"failures" doc:"The first 20."`
+	Checked    uint64          `json:"checked"`
+	Failed     uint64          `json:"failed"`
+	Failures   []schemaFailure `json:"failures" doc:"The first 20."`
+	Incomplete int             `json:"incomplete_partitions,omitzero" doc:"Partitions that are unavailable, or whose latest messages an open transaction hides."`
 	schemaWarnings
 }
 
@@ -177,6 +178,7 @@ func checkSchema(a admin, in *checkSchemaInput) (schemaCheck, error) {
 	}
 	check, err := raw.Of(a.Client).CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))
 	out := schemaCheck{Checked: check.Checked, Failed: check.Failed, Failures: []schemaFailure{}, schemaWarnings: warnings}
+	out.Incomplete = check.Incomplete
 	for _, f := range check.Failures {
 		one := schemaFailure{Cron: f.Cron, Path: f.Path, Rule: f.Rule, Detail: f.Detail}
 		// The message of a schedule is checked too, and has no position in the topic.

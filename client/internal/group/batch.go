@@ -528,7 +528,7 @@ func (m *Member) autoCommit(c *claim, offset uint64) {
 		return
 	}
 	if !m.cfg.Manual && c.phase < settling && !(c.wants && c.want == offset) {
-		m.enqueue(c, offset, nil)
+		m.enqueuePaced(c, offset)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -61,13 +60,20 @@ func (c *claim) resolve(outs []outcome, err error) []outcome {
 	return outs
 }
 
-// enqueue queues a commit of offset, which replaces one that is not yet sent. The caller holds mu, and calls send
+// enqueue queues a commit of offset that ends the pause between automatic commits. The caller holds mu, and calls send
 // afterwards.
 func (m *Member) enqueue(c *claim, offset uint64, wait chan error) {
-	c.wants, c.want = true, offset
+	m.pausedUntil = 0
 	if wait != nil {
 		c.waits = append(c.waits, wait)
 	}
+	m.enqueuePaced(c, offset)
+}
+
+// enqueuePaced queues a commit of offset, which replaces one that is not yet sent. The caller holds mu, and calls send
+// afterwards.
+func (m *Member) enqueuePaced(c *claim, offset uint64) {
+	c.wants, c.want = true, offset
 	if !c.queued {
 		c.queued = true
 		m.dirty.Push(c)
@@ -200,11 +206,9 @@ func (m *Member) nextRequest() *commitRequest {
 	return r
 }
 
-// commitDue returns the earliest time for the next COMMIT. Only commits for which nothing waits keep the pause. The
-// caller holds mu.
+// commitDue returns the earliest time for the next COMMIT. A handover does not wait for the pause. The caller holds mu.
 func (m *Member) commitDue() int64 {
-	handsOver := m.leaving || m.goAway || len(m.ending) > 0
-	if handsOver || slices.ContainsFunc(m.dirty.All(), func(c *claim) bool { return len(c.waits) > 0 }) {
+	if handsOver := m.leaving || m.goAway || len(m.ending) > 0; handsOver {
 		return m.commitAt
 	}
 	return max(m.commitAt, m.pausedUntil)

@@ -35,10 +35,12 @@ async function setSchema(view, name, current) {
   if (!plan) return;
   const { values, check } = plan;
   const verdict = check ? `${plural(check.checked, 'recent message')} checked, ${count(check.failed)} failed.` : 'You may not read the topic, so no message was checked.';
-  const doubtful = check?.failed !== 0;
+  const gap = check?.incomplete_partitions;
+  const doubtful = check?.failed !== 0 || gap > 0;
   const done = await ask({
     title: `Set the schema of ${name}`, confirm: 'Set', danger: doubtful && values.mode === 'enforce',
     body: [note(verdict, doubtful ? 'warn' : 'good'), ...(check?.warnings ?? []).map(text => note(text, 'warn')),
+      gap > 0 && note(`The latest messages of ${plural(gap, 'partition')} were not checked: a transaction is open, or there is no leader.`, 'warn'),
       check?.failed > 0 && table(failureColumns, check.failures)],
     submit: () => send('PUT', target, values),
   });
