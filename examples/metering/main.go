@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"log"
-	"log/slog"
 	"os"
 	"os/signal"
 	"sync"
@@ -27,7 +26,7 @@ func main() {
 	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	var t tracing.Tracer // uses OpenTelemetry's global providers
-	c, err := client.Open(ctx, "", client.FromEnvironment(), client.Logger(slog.Default()),
+	c, err := client.Open(ctx, "", client.FromEnvironment(),
 		client.InterceptGroups(t.HandleGroup), client.InterceptHandlers(t.Handle))
 	check(err)
 	defer c.Close()

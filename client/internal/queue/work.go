@@ -77,6 +77,8 @@ type workerGroup struct {
 
 	collector *Collector // immutable; nil unless the handler joins sets
 
+	failures failureRation
+
 	// guarded by mu
 	mu          sync.Mutex
 	unfinished  []*Delivery
@@ -388,7 +390,8 @@ func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
 	}
 	switch {
 	case panicked != nil:
-		log.Error("handler panicked", append(at, "panic", fmt.Sprint(panicked.Value), "stack", panicked.Stack)...)
+		at = append(at, "panic", fmt.Sprint(panicked.Value), "stack", panicked.Stack)
+		w.failureLog().Error("handler panicked", at...)
 	case settledBefore:
 		return
 	case verb == protocol.SettleRelease:
@@ -398,7 +401,7 @@ func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
 		log.Debug("handler snoozed the message", append(at, "reason", err)...)
 		return
 	default:
-		log.Warn("handler failed", append(at, "verdict", verb.String(), "reason", err)...)
+		w.failureLog().Warn("handler failed", append(at, "verdict", verb.String(), "reason", err)...)
 	}
 	if w.c.cfg.Failed != nil {
 		w.c.cfg.Failed(d, err, verb)

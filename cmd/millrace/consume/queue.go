@@ -130,7 +130,9 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 			w.state.refresh(ctx)
 			return w.state.finalError(w.advise(err), 0)
 		}
-		q, err := cl.Queue(c.Args[0], o.queue.name, append(opts, client.Prefetch(prefetch))...)
+		// The command reports failures itself, so Work must not log them.
+		quiet := client.WithQueueHooks(client.QueueHooks{Failed: func(*client.Delivery, error, protocol.SettleVerb) {}})
+		q, err := cl.Queue(c.Args[0], o.queue.name, append(opts, client.Prefetch(prefetch), quiet)...)
 		if err != nil {
 			return err
 		}
