@@ -348,6 +348,13 @@ func TestTableSaysWhyItCannotLoad(t *testing.T) {
 			access.Rule{Name: "app", Resource: access.ResourceTopic, Pattern: "t", Rights: read}))
 		requireTable(t, map[string]string{"a": "1"}, tableOf(t, app))
 
+		_, err = root.EnsureTopic(t.Context(), "events")
+		require.NoError(t, err)
+		require.NoError(t, root.PutRule(t.Context(),
+			access.Rule{Name: "app", Resource: access.ResourceTopic, Pattern: "events", Rights: read}))
+		_, err = app.Table(within(t), "events")
+		require.ErrorContains(t, err, "is not compacted")
+
 		b.Stop()
 		_, err = app.Table(within(t), "t")
 		require.ErrorIs(t, err, context.DeadlineExceeded)

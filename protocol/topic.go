@@ -14,6 +14,8 @@ const (
 const (
 	// DescribeIdentity requests only the name and the id. Any user who may open the topic may request them.
 	DescribeIdentity uint16 = 1 << iota
+	// DescribeCleanup, with DescribeIdentity, adds the settings that remove messages, if the user may read the topic.
+	DescribeCleanup
 )
 
 // PartitionState says what a partition serves.

@@ -14,7 +14,7 @@ var Table = []Row{
 	{0x11, "TOPIC_ALTER", Service, 0, Alter, None, Topic, NoName, Destroys, Merged, Always, 0, "key topic, Settings", "TopicInfo"},
 	{0x12, "TOPIC_DELETE", Service, 0b01, Delete, None, Topic, NoName, Destroys, Local, Never, 0, "key topic", ""},
 	{0x13, "TOPIC_LIST", Service, 0, Describe, None, AnyTopic, NoName, Unaudited, Merged, Always, 0, "TopicList", "TopicListReply"},
-	{0x14, "TOPIC_DESCRIBE", Service, 0b01, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic", "TopicInfo"},
+	{0x14, "TOPIC_DESCRIBE", Service, 0b11, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic", "TopicInfo"},
 	{0x15, "TOPIC_TRIM", Service, 0b11, Delete, None, Topic, NoName, Destroys, EachPartition, IfFlagged, 0, "key topic, TopicTrim", "CleanupReply"},
 	{0x16, "TOPIC_COMPACT", Service, 0b01, Alter, None, Topic, NoName, Unaudited, EachPartition, Always, 0, "key topic, TopicCompact", "CleanupReply, at once"},
 	{0x17, "TOPIC_REPLICAS", Service, 0, Session, None, Unscoped, NoName, Unaudited, Refreshed, Always, 0, "key topic or none, TopicList", "ReplicaPage"},

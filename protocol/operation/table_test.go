@@ -55,7 +55,8 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 
 func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 	flags := map[protocol.Opcode]uint16{
-		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce, protocol.OpTopicDescribe: protocol.DescribeIdentity,
+		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce,
+		protocol.OpTopicDescribe:      protocol.DescribeIdentity | protocol.DescribeCleanup,
 		protocol.OpScheduleCancel:     protocol.CancelFreeIDs | protocol.CancelOne,
 		protocol.OpSubscriptionPurge:  protocol.PurgeDelayed,
 		protocol.OpBacklogFilter:      protocol.CleanupPreview,

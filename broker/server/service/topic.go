@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/code"
@@ -100,11 +101,21 @@ var _ = serveKey(protocol.OpTopicDescribe, func(c *call) (Reply, error) {
 		info := &protocol.TopicInfo{Name: t.Name(), ID: t.ID()}
 		if c.seesOnlyConfigs(t.Name()) {
 			info.Settings = t.Settings().List()
+		} else if c.flags&protocol.DescribeCleanup != 0 && c.may(protocol.RightRead, access.ResourceTopic, t.Name()) {
+			info.Settings = cleanupSettings(t.Settings().List())
 		}
 		return info, nil
 	}
 	return c.topicInfo(t), nil
 })
+
+// cleanupSettings keeps the settings from which a reader can tell which messages it may have missed.
+func cleanupSettings(all protocol.TopicSettings) protocol.TopicSettings {
+	return slices.DeleteFunc(all, func(s protocol.Setting) bool {
+		return s.ID != protocol.SettingCleanup && s.ID != protocol.SettingDeleteRetention &&
+			s.ID != protocol.SettingRetention && s.ID != protocol.SettingRetentionBytes
+	})
+}
 
 // seesOnlyConfigs reports whether the user has the ACL DescribeConfigs on a topic, and lacks the right describe.
 func (c *call) seesOnlyConfigs(topic string) bool {

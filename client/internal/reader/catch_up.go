@@ -19,9 +19,6 @@ import (
 // ErrOvertaken ends a read with Config.Stale when compaction has removed records before they were read.
 var ErrOvertaken = errors.New("client: compaction has removed records that were not read yet")
 
-// assumedGrace is reader.grace for a user who may not describe the topic.
-const assumedGrace = time.Minute
-
 // phase is how far a partition is from being followed.
 type phase uint8
 
@@ -43,17 +40,22 @@ type round struct {
 	needed uint64
 }
 
-// learnSettings gives the topic's settings to Config.Accept, once for each read, if the user may describe the topic.
+// learnSettings gives the topic's settings to Config.Accept, once for each read.
 //
 // Errors: those of Config.Accept and of the request.
 func (r *reader) learnSettings(ctx context.Context) error {
 	if r.cfg.Accept == nil || r.described {
 		return nil
 	}
-	payload, _, err := r.conn.Start(wire.NewCall(), protocol.OpTopicDescribe, 0, r.cfg.Topic, nil).Wait(ctx)
-	if errors.Is(err, protocol.Denied) {
-		r.described, r.grace = true, assumedGrace
-		return nil
+	describe := func(flags uint16) ([]byte, error) {
+		k := wire.NewCall()
+		k.Flags = flags
+		payload, _, err := r.conn.Start(k, protocol.OpTopicDescribe, 0, r.cfg.Topic, nil).Wait(ctx)
+		return payload, err
+	}
+	payload, err := describe(protocol.DescribeIdentity | protocol.DescribeCleanup)
+	if errors.Is(err, protocol.Unsupported) { // an older broker tells only a user who may describe the topic
+		payload, err = describe(0)
 	}
 	if err != nil {
 		return err

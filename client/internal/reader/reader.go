@@ -42,8 +42,7 @@ type Config struct {
 	// CaughtUp is then called again. The read fails with ErrOvertaken if it may have missed a tombstone.
 	Stale func(cause error)
 
-	// Accept, which Stale needs, may refuse the topic's settings with a *protocol.Error before the first record. It is
-	// not called if the user may not describe the topic.
+	// Accept, which Stale needs, may refuse the topic's settings with a *protocol.Error before the first record.
 	Accept func(protocol.TopicSettings) error
 }
 
