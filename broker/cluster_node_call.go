@@ -43,6 +43,8 @@ const (
 	opCoordinate         leaderOp = "coordinate"          // a txn.Call that can change its transactional ID
 	opInspectCoordinator leaderOp = "inspect_coordinator" // one that only reads
 	opHoldOffset         leaderOp = "hold_offset"         // commits.Groups.HoldOffset
+
+	opLetterPage leaderOp = "letter_page" // letters.Receiver.FindPage
 )
 
 // repeat says whether a call may be sent again when its outcome is unknown.
@@ -50,7 +52,8 @@ func (o leaderOp) repeat() leadercall.Repeat {
 	switch o {
 	case opTransact, opCoordinate, opHoldOffset: // only the client knows whether the transaction can be repeated
 		return leadercall.Once
-	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opFlowHops, opFindIDs, opAdmit, opInspectCoordinator:
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opFlowHops, opFindIDs, opAdmit,
+		opInspectCoordinator, opLetterPage:
 		return leadercall.ReadOnly
 	}
 	return leadercall.Repeatable
@@ -70,6 +73,7 @@ type leaderRequest struct {
 
 	Position protocol.Position   `json:"position,omitzero"`
 	Letters  letters.LetterQuery `json:"letters,omitzero"`
+	Page     letters.PageQuery   `json:"page,omitzero"`
 	Death    jobs.Death          `json:"death,omitzero"`
 	Share    protocol.Run        `json:"share,omitzero"`
 	Source   backlog.ShareSource `json:"source,omitzero"`
@@ -90,6 +94,7 @@ type leaderReply struct {
 	Payload    []byte        `json:"payload,omitempty"`
 
 	Fate jobs.LetterFate    `json:"fate,omitzero"`
+	Page letters.Page       `json:"page,omitzero"`
 	Hops []logindex.FlowHop `json:"hops,omitempty"`
 	IDs  idSearchReply      `json:"ids,omitzero"`
 }
@@ -201,6 +206,8 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Offset = p.PartLog().Visible().Offset
 	case opFindLetters:
 		reply.Found, err = p.LetterReceiver().Find(ctx, &r.Letters)
+	case opLetterPage:
+		reply.Page, err = p.LetterReceiver().FindPage(ctx, &r.Page)
 	case opLetterFate:
 		reply.Fate, err = p.Jobs().FindLetterFate(ctx, r.Death)
 	case opFlowHops:

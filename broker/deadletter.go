@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -151,6 +152,35 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d jobs.Death) (
 		}
 	}
 	return jobs.LetterFate{}, nil
+}
+
+// FindLetterPage searches one partition of a dead-letter topic: the first that may have letters from q.From on.
+func (t topicHooks) FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error) {
+	syncing, cancel := context.WithTimeout(ctx, endTimeout)
+	defer cancel()
+	_, _ = t.CatchUp(syncing) // while the metadata has no quorum, no topic is created or grows
+	holder, exists := t.broker.topics.get(name)
+	if !exists {
+		return letters.Page{}, nil
+	}
+	partitions := len(holder.Partitions())
+	candidates := []uint32{letters.Partition(q.Source.Partition, partitions)}
+	if holder.Settings().GrownAt >= q.Since {
+		candidates = letters.PartitionsEver(q.Source.Partition, partitions)
+	}
+	i, begun := slices.BinarySearch(candidates, q.From.Partition)
+	if i == len(candidates) { // the topic was created again
+		return letters.Page{}, nil
+	}
+	request := leaderRequest{Op: opLetterPage, Page: *q}
+	if !begun {
+		request.Page.From = protocol.LetterPosition{}
+	}
+	reply, err := t.broker.catalog.call(ctx, holder, candidates[i], &request)
+	if !reply.Page.More && i+1 < len(candidates) {
+		reply.Page.More, reply.Page.Next = true, protocol.LetterPosition{Partition: candidates[i+1]}
+	}
+	return reply.Page, err
 }
 
 func (m *clusterNode) letters(t, source *Topic) letters.Topic {

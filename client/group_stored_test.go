@@ -1,9 +1,12 @@
 package client_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -222,4 +225,127 @@ func TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition(t *testing.T) {
 		conn.Drop()
 		s.Stop()
 	})
+}
+
+// diesOnBad is a handler that gives up the records whose value begins with bad, and counts the others.
+func (s *offsetStore) diesOnBad(ctx context.Context, records []*client.Record) error {
+	if slices.ContainsFunc(records, func(r *client.Record) bool { return bytes.HasPrefix(r.Value, []byte("bad")) }) {
+		return client.Dead(errDatabaseDown)
+	}
+	return s.add(ctx, records)
+}
+
+// goBack restores the database to a time at which it had counted the records before offset.
+func (s *offsetStore) goBack(key string, offset uint64) {
+	s.change(func() { s.next[key], s.count = offset, int(offset) })
+}
+
+func publishToT(t *testing.T, c *client.Client, values ...string) {
+	p := producer(t, c)
+	for _, value := range values {
+		_, err := p.Send(t.Context(), client.Message{Topic: "t", Value: []byte(value)})
+		require.NoError(t, err)
+	}
+}
+
+func TestGoingBackLeavesOutDeadLetters(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		publishToT(t, c, "good", "bad", "good")
+		s, key := newOffsetStore(), storedKey(t, c)
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		redrive := func() {
+			_, err := g.Redrive(t.Context(), client.RedriveOptions{})
+			require.NoError(t, err)
+		}
+		w := startGroupWork(t, g, s.diesOnBad)
+		s.requireCount(t, 2)
+		redrive() // the copy dies too
+		s.requireCount(t, 2)
+		require.NoError(t, w.stop())
+
+		s.goBack(key, 1)
+		w = startGroupWork(t, g, s.add)
+		s.requireCount(t, 2)
+		redrive()
+		s.requireCount(t, 3)
+		s.goBack(key, 1) // under a running member
+		publishToT(t, c, "good")
+		s.requireCount(t, 4)
+		require.NoError(t, w.stop())
+
+		require.NoError(t, c.DeleteTopic(t.Context(), "t"))
+		topicOf(t, c, 1)
+		share(t, c, 1, 5)
+		startGroupWork(t, g, s.add)
+		s.requireCount(t, 4+5)
+	})
+}
+
+func TestLettersAreFoundOnSeveralPagesAndFillWholeCalls(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		large := "bad" + strings.Repeat(" ", 1_000_000)
+		publishToT(t, c, slices.Concat([]string{"good"}, slices.Repeat([]string{large}, 19), []string{"good"})...)
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		w := startGroupWork(t, g, s.diesOnBad)
+		s.requireCount(t, 2)
+		require.NoError(t, w.stop())
+		s.goBack(storedKey(t, c), 1)
+		startGroupWork(t, g, s.add)
+		s.requireCount(t, 2)
+
+		// The search for a repeat is bounded in bytes, so it finds the newest letter, and not an old one.
+		owners, err := c.Committed(t.Context(), "g", "t")
+		require.NoError(t, err)
+		for _, step := range []struct{ offset, letters uint64 }{{19, 19}, {2, 20}} {
+			m := protocol.GroupDeadLetter{Group: "g", Epoch: owners[0].Epoch, Offset: step.offset}
+			require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpGroupDeadLetter, "t", &m, nil))
+			info, err := c.DescribeTopic(t.Context(), "t.dlq")
+			require.NoError(t, err)
+			require.Equal(t, step.letters, info.Partitions[0].End)
+		}
+	})
+}
+
+func TestLetterWhoseReplyWasLostKeepsItsRecordFromTheHandler(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		var late testenv.LateAnswers
+		c := b.Client(client.Dialer(late.Dialer(b.Dial)))
+		topicOf(t, c, 1)
+		publishToT(t, c, "bad")
+		s, died := newOffsetStore(), false
+		g := joinGroup(t, c, client.ResumeFrom(s.load), client.SessionTimeout(time.Minute))
+		startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			if died {
+				return s.add(ctx, records)
+			}
+			died = true
+			late.Hold(5500 * time.Millisecond)
+			return client.Dead(errDatabaseDown)
+		})
+		s.requireCount(t, 0)
+		publishToT(t, c, "good")
+		s.requireCount(t, 1)
+	})
+}
+
+func TestPartitionWaitsUntilTheBrokerNamesItsLetters(t *testing.T) {
+	for refusal, want := range map[protocol.Code]int{protocol.NoQuorum: 0, protocol.Unsupported: 3} {
+		runSubtest(t, fmt.Sprint(refusal), func(t *testing.T) {
+			b := testenv.Start(t)
+			c := b.Client()
+			topicOf(t, c, 1)
+			share(t, c, 1, 3)
+			b.Fail("GROUP_RESUME", 1_000_000, refusal)
+			s := newOffsetStore()
+			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
+			s.requireCount(t, want)
+			require.Equal(t, want == 0, strings.Contains(groupDiagnosis(t, c), "which records are dead letters"))
+			b.Fail("GROUP_RESUME", 0, refusal)
+			s.requireCount(t, 3)
+		})
+	}
 }

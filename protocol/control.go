@@ -40,6 +40,7 @@ const (
 
 	ControlFilter ControlOpcode = 26
 	ControlRewind ControlOpcode = 27
+	ControlResume ControlOpcode = 28
 )
 
 // ControlSpec is one row of the control record table.
@@ -81,6 +82,7 @@ var Controls = []ControlSpec{
 	{ControlDeadSteps, "DEAD_STEPS", 1, "steps of flows have died, and a redrive may return them", ""},
 	{ControlFilter, "FILTER", 1, "a queue's filter has examined a range of messages", "FilterRecord"},
 	{ControlRewind, "REWIND", 1, "a queue is to be rewound, or begins its replay", "RewindRecord"},
+	{ControlResume, "RESUME", 1, "a group with its own offsets has resumed, or a log epoch has begun since", "ResumeRecord"},
 }
 
 // String names the control record.

@@ -243,6 +243,8 @@ func controlVectors() []vector {
 		{"control-trim", "retention removes the offsets before 5,000", control(ControlTrim, &TrimRecord{Start: 5000, Keep: 907})},
 		{"control-filter", "of the offsets 100 to 119, a queue takes 100 and 109", control(ControlFilter, &FilterRecord{Generation: 1, Base: 100, Records: 20, Passed: "\x01\x02"})},
 		{"control-rewind", "a queue begins to replay the offsets 400 to 499", control(ControlRewind, &RewindRecord{Generation: 1, Begins: true, To: At(400), From: 400, End: 500, At: at})},
+		{"control-resume", "log epoch 3 began at offset 5,000, and the group has not resumed since",
+			control(ControlResume, &ResumeRecord{Group: "billing", LogEpoch: 3, Intact: 5000})},
 		{"control-leader-ack", "the leader begins to acknowledge before the commit, after two failovers that may have lost messages",
 			data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlLeaderAck}, Body: []byte{1, 0, 0, 0, 2}, Index: 908, Term: 2}},
 		{"control-offset-metadata", "group g commits offset 7 under epoch 2 with the text hi",

@@ -41,7 +41,8 @@ type GroupFailure struct {
 
 // GroupDeadLetter stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic.
 // It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the
-// partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition.
+// partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition, or the
+// newest 16 MiB if that is less.
 //
 //wire:message label=GROUP_DEAD_LETTER
 type GroupDeadLetter struct {

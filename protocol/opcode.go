@@ -59,6 +59,7 @@ const (
 
 	OpGroupFailing    Opcode = 0x4C
 	OpGroupDeadLetter Opcode = 0x4D
+	OpGroupResume     Opcode = 0x4E
 
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51

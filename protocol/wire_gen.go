@@ -977,6 +977,100 @@ func (m *GroupDeadLetter) decode(r *cursor) {
 	m.Error = r.str()
 }
 
+// AppendTo appends the message to dst.
+func (m *GroupResume) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *GroupResume) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("GROUP_RESUME")
+}
+
+func (m *GroupResume) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = AppendStr(dst, m.Group)
+	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
+	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
+	dst = binary.BigEndian.AppendUint32(dst, m.From.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.From.Offset)
+	return dst
+}
+
+func (m *GroupResume) decode(r *cursor) {
+	*m = GroupResume{}
+	m.Partition = r.u32()
+	m.Group = r.str()
+	m.Epoch = r.u32()
+	m.Offset = r.u64()
+	m.From.Partition = r.u32()
+	m.From.Offset = r.u64()
+}
+
+// AppendTo appends the message to dst.
+func (m *GroupResumeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *GroupResumeReply) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("GROUP_RESUME reply")
+}
+
+func (m *GroupResumeReply) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
+	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Letters)))
+	for i := range m.Letters {
+		dst = binary.BigEndian.AppendUint64(dst, m.Letters[i])
+	}
+	dst = append(dst, bit.Of[uint8](m.More))
+	dst = binary.BigEndian.AppendUint32(dst, m.Next.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Next.Offset)
+	return dst
+}
+
+func (m *GroupResumeReply) decode(r *cursor) {
+	*m = GroupResumeReply{}
+	m.LogEpoch = r.u32()
+	m.Intact = r.u64()
+	if n := r.count(MaxResumeLetters, 8); n > cap(m.Letters) {
+		m.Letters = make([]uint64, n)
+	} else {
+		m.Letters = m.Letters[:n]
+	}
+	for i := range m.Letters {
+		m.Letters[i] = r.u64()
+	}
+	m.More = r.u8() != 0
+	m.Next.Partition = r.u32()
+	m.Next.Offset = r.u64()
+}
+
+// AppendTo appends the message to dst.
+func (m *ResumeRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ResumeRecord) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("RESUME record")
+}
+
+func (m *ResumeRecord) appendTo(dst []byte) []byte {
+	dst = AppendStr(dst, m.Group)
+	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
+	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
+	return dst
+}
+
+func (m *ResumeRecord) decode(r *cursor) {
+	*m = ResumeRecord{}
+	m.Group = r.str()
+	m.LogEpoch = r.u32()
+	m.Intact = r.u64()
+}
+
 const minSizeSetting = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.

@@ -96,6 +96,9 @@ func declaredMessages() map[string]message {
 		"GroupDeleted":          new(protocol.GroupDeleted),
 		"GroupFailing":          new(protocol.GroupFailing),
 		"GroupDeadLetter":       new(protocol.GroupDeadLetter),
+		"GroupResume":           new(protocol.GroupResume),
+		"GroupResumeReply":      new(protocol.GroupResumeReply),
+		"ResumeRecord":          new(protocol.ResumeRecord),
 		"PoolSubscribe":         new(protocol.PoolSubscribe),
 		"PoolStatus":            new(protocol.PoolStatus),
 		"Backlog":               new(protocol.Backlog),
@@ -294,6 +297,9 @@ func FuzzGroupInfo(f *testing.F)             { fuzzMessage(f, "GroupInfo") }
 func FuzzGroupDeleted(f *testing.F)          { fuzzMessage(f, "GroupDeleted") }
 func FuzzGroupFailing(f *testing.F)          { fuzzMessage(f, "GroupFailing") }
 func FuzzGroupDeadLetter(f *testing.F)       { fuzzMessage(f, "GroupDeadLetter") }
+func FuzzGroupResume(f *testing.F)           { fuzzMessage(f, "GroupResume") }
+func FuzzGroupResumeReply(f *testing.F)      { fuzzMessage(f, "GroupResumeReply") }
+func FuzzResumeRecord(f *testing.F)          { fuzzMessage(f, "ResumeRecord") }
 func FuzzPoolSubscribe(f *testing.F)         { fuzzMessage(f, "PoolSubscribe") }
 func FuzzPoolStatus(f *testing.F)            { fuzzMessage(f, "PoolStatus") }
 func FuzzBacklog(f *testing.F)               { fuzzMessage(f, "Backlog") }

@@ -67,6 +67,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 35: how many messages the queues have purged and skipped
 		{Tag: 35, Save: st.saveWithdrawals, Restore: st.restoreWithdrawals},
+
+		// 36: the log epochs in which groups with their own offsets have resumed
+		{Tag: 36, Save: p.groups.SaveResumed, Restore: p.groups.RestoreResumed},
 	}
 }
 

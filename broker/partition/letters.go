@@ -38,14 +38,30 @@ func (p *Core) StoreGroupLetter(ctx context.Context, m *protocol.GroupDeadLetter
 	if err != nil {
 		return err
 	}
-	if err := p.Groups().Current(m.Group, m.Epoch); err != nil {
+	owns := func() error { return p.Groups().Current(m.Group, m.Epoch) }
+	if err := owns(); err != nil {
 		return err
 	}
 	if end := log.Visible().Offset; m.Offset >= end {
 		start, epoch := p.partLog.Start(), p.partLog.Epoch()
 		return p.partLog.At(&storage.RangeError{Offset: m.Offset, Start: start, End: end, Epoch: epoch})
 	}
-	return p.letterSender.SendForGroup(ctx, m)
+	return p.letterSender.SendForGroup(ctx, m, owns)
+}
+
+// ResumeGroup answers the group member that owns the partition, and is about to read from an offset of its own.
+//
+// Errors: protocol.Fenced; those of the log and of the dead-letter topic.
+func (p *Core) ResumeGroup(ctx context.Context, m *protocol.GroupResume) (*protocol.GroupResumeReply, error) {
+	if _, err := p.partLog.Ready(); err != nil {
+		return nil, err
+	}
+	intact, err := p.Groups().Resume(ctx, m.Group, m.Epoch, m.Offset)
+	reply := &protocol.GroupResumeReply{LogEpoch: p.partLog.Epoch(), Intact: intact}
+	if err != nil || intact < m.Offset {
+		return reply, err
+	}
+	return reply, p.letterSender.ListForGroup(ctx, m, reply)
 }
 
 // source returns the description of the queue that its dead letters carry, by which the broker later finds the letter
@@ -146,6 +162,10 @@ func (p letterHost) MarkDead(ctx context.Context, generation uint32, dying []que
 
 func (p letterHost) Target(ctx context.Context, name string) (letters.Topic, error) {
 	return p.topic.DeadLetterTopic(ctx, name)
+}
+
+func (p letterHost) FindPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error) {
+	return p.topic.FindLetterPage(ctx, name, q)
 }
 
 func (p letterHost) NoteRefused(generation uint32, err error, target string) error {

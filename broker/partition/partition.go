@@ -196,6 +196,7 @@ func (p *Core) Open(log *storage.Log, s *catalog.Settings) error {
 	p.log = log
 	p.partLog.Open(log, w, s)
 	p.appender.Start(w)
+	end := log.Written().Offset // restore starts work that may append
 	if err := p.restore(log); err != nil {
 		p.log = nil
 		p.partLog.Refuse(err)
@@ -203,6 +204,7 @@ func (p *Core) Open(log *storage.Log, s *catalog.Settings) error {
 		p.memory.Close()
 		return errors.Join(err, log.Close())
 	}
+	p.groups.NoteLogEpoch(end)
 	return nil
 }
 

@@ -194,7 +194,8 @@ func (st *state) replay(f protocol.Frame) error {
 	case protocol.ControlNone:
 		st.feedFrame(f)
 	// Records of consumer groups.
-	case protocol.ControlOffset, protocol.ControlOwner, protocol.ControlOffsetMetadata, protocol.ControlTxnPending, protocol.ControlTxnEnd:
+	case protocol.ControlOffset, protocol.ControlOwner, protocol.ControlOffsetMetadata, protocol.ControlResume,
+		protocol.ControlTxnPending, protocol.ControlTxnEnd:
 		return st.part.groups.Replay(f)
 	// Records of queues.
 	case protocol.ControlSubscr:

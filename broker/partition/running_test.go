@@ -77,6 +77,10 @@ func (t *runningTopic) DeadLetterTopic(context.Context, string) (letters.Topic, 
 	return peerLetters{t.r.peer}, nil
 }
 
+func (t *runningTopic) FindLetterPage(context.Context, string, *letters.PageQuery) (letters.Page, error) {
+	return letters.Page{}, nil
+}
+
 func (t *runningTopic) LetterFate(ctx context.Context, _ string, d jobs.Death) (jobs.LetterFate, error) {
 	if err := t.r.outage.Load(); err != nil {
 		return jobs.LetterFate{}, *err

@@ -80,6 +80,8 @@ type Topic interface {
 	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)
 	// LetterFate calls jobs.Finder.FindLetterFate where the topic with that name, if there is one, may have the letter.
 	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
+	// FindLetterPage calls letters.Receiver.FindPage where the topic with that name, if any, may have the letters.
+	FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error)
 	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
 	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.

@@ -12,6 +12,7 @@ func (p *Core) Lead(log *storage.Log, w clusterapi.Writer, epoch uint32) error {
 	p.log = log
 	p.partLog.Lead(log, w, epoch)
 	p.appender.Start(w)
+	end := log.Written().Offset // restore starts work that may append
 	if err := p.restore(log); err != nil {
 		p.Resign()
 		return p.partLog.At(err)
@@ -19,6 +20,7 @@ func (p *Core) Lead(log *storage.Log, w clusterapi.Writer, epoch uint32) error {
 	st := p.lockState()
 	p.leaderAcks.TakeOver(w, &st.leaderAcks)
 	st.Unlock()
+	p.groups.NoteLogEpoch(end)
 	p.applyReplicaAck()
 	w.OnCommit(p.onCommit)
 	p.onCommit() // in case w closed before that

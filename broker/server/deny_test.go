@@ -195,7 +195,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtersFaults, protocol.OpTxnDescribe, protocol.OpTxnForce) // TestTransactionalIDsHaveRightsOfTheirOwn
 		classify(needsAnAllowedRequest, protocol.OpSettle, protocol.OpGroupHeartbeat, protocol.OpGroupReleased)
 		classify(needsAnAllowedRequest, protocol.OpGroupFailing)
-		classify(byKey, protocol.OpGroupDeadLetter)
+		classify(byKey, protocol.OpGroupDeadLetter, protocol.OpGroupResume)
 
 		for _, spec := range protocol.Opcodes {
 			if spec.Since == 0 {

@@ -71,6 +71,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpGroupLeave: {resource: ofGroup, key: "g", args: &protocol.GroupReleased{Member: 7}}, protocol.OpGroupList: {resource: ofGroup, args: &protocol.TopicList{}},
 		protocol.OpGroupDescribe: {resource: ofGroup, key: "g", args: &protocol.GroupDescribe{}}, protocol.OpGroupDelete: {resource: ofGroup, key: "without-offsets"},
 		protocol.OpGroupFailing:    {resource: ofGroup, key: "g", args: &protocol.GroupFailing{Member: 7}},
+		protocol.OpGroupResume:     {key: "t", args: &protocol.GroupResume{Group: "g", Epoch: 1}, also: read},
 		protocol.OpGroupDeadLetter: {key: "t", args: &protocol.GroupDeadLetter{Group: "g", Epoch: 1}, also: read},
 		protocol.OpGroupActivity:   {resource: ofGroup, key: "g"}, protocol.OpUnavailable: {own: true, args: &protocol.TopicList{}},
 		protocol.OpSubscriptionListPartial: {key: "t", args: &protocol.SubscriptionList{}},

@@ -1378,7 +1378,7 @@ var Messages = []MessageSpec{
 			{"ownOffsets", "u8", "bool", "the application stores the offsets, so a seek does not move the member", nil},
 		}},
 	}},
-	{"GroupDeadLetter", "stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic. It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition", []MessageField{
+	{"GroupDeadLetter", "stores a dead letter of a record of the topic in the key, in that topic's default dead-letter topic. It commits no offset. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition. A repeat makes no second letter while the first waits among the newest 1,000 of its partition, or the newest 16 MiB if that is less", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"group", "str", "", "", nil},
 		{"epoch", "u32", "", "owner epoch; not 0", nil},
@@ -1387,6 +1387,29 @@ var Messages = []MessageSpec{
 		{"ageMillis", "u64", "", "since the first failure", nil},
 		{"holder", "str", "", "the member's name, for display; the broker keeps 200 bytes", nil},
 		{"error", "str", "", "the broker keeps 1,024 bytes", nil},
+	}},
+	{"GroupResume", "asks what a member must know before it reads the topic in the key from an offset that its application has stored. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"group", "str", "", "", nil},
+		{"epoch", "u32", "", "owner epoch; not 0", nil},
+		{"offset", "u64", "", "", nil},
+		{"fromPartition", "u32", "", "zero, or next of the last reply", nil},
+		{"fromOffset", "u64", "", "", nil},
+	}},
+	{"GroupResumeReply", "has one page of the group's dead letters, unless the offset must not be used", []MessageField{
+		{"logEpoch", "u32", "", "", nil},
+		{"intact", "u64", "", "the requested offset, or a lower one from which the log has lost records", nil},
+		{"letters", "list", "", "records from the offset on that have a letter, in any state", []MessageField{
+			{"item", "u64", "", "", nil},
+		}},
+		{"more", "u8", "bool", "the search is not finished", nil},
+		{"nextPartition", "u32", "", "if there is more", nil},
+		{"nextOffset", "u64", "", "", nil},
+	}},
+	{"ResumeRecord", "the body of a RESUME control record", []MessageField{
+		{"group", "str", "", "", nil},
+		{"logEpoch", "u32", "", "", nil},
+		{"intact", "u64", "", "the lowest end at which a log epoch began since the group last resumed; 2^64 − 1 = none", nil},
 	}},
 	{"SubscriptionRewind", "makes a queue of the topic in the key deliver its messages from a position again. With the flag preview, it changes nothing", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},

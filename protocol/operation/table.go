@@ -49,6 +49,7 @@ var Table = []Row{
 	{0x4B, "GROUP_ACTIVITY", Service, 0, Describe, None, Group, NoName, Unaudited, Local, Always, 0, "key group", "JSONReply with the diagnosis and figures"},
 	{0x4C, "GROUP_FAILING", Connection, 0, Read, None, Group, NoName, Unaudited, Local, Never, 0, "key group, GroupFailing", ""},
 	{0x4D, "GROUP_DEAD_LETTER", Background, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 9, "key topic, GroupDeadLetter", ""},
+	{0x4E, "GROUP_RESUME", Background, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 9, "key topic, GroupResume", "GroupResumeReply"},
 	{0x4F, "JOB_BRANCHES", Background, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, JobBranches", "JobBranchesPage, possibly after later responses"},
 	{0x50, "QUEUE_SUBSCRIBE", Connection, 0, Read, None, HandleTopic, Custom, Unaudited, ByHandle, Never, 0, "handle, QueueSubscribe", "QueueSubscribeReply, then DELIVER runs with lease tables; a second response with a status ends it"},
 	{0x51, "SETTLE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Settle", "SettleReply, when the settlements are as durable as the topic requires"},

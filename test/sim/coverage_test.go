@@ -27,6 +27,7 @@ var unused = map[string]string{
 	"operation GROUP_INSPECT":     "only the gateway sends it; its simulation uses it",
 	"operation GROUP_FAILING":     "it changes no stored state, and is routed like GROUP_HEARTBEAT",
 	"operation GROUP_DEAD_LETTER": "it stores its letter as a queue does; integration tests send it to clusters",
+	"operation GROUP_RESUME":      "it is routed like GROUP_DEAD_LETTER; integration tests send it to clusters",
 	"operation SCRAM_LIST":        "only the gateway sends it; it is routed like USER_LIST",
 	"operation ACL_LIST":          "only released clients send it; it is routed like RULE_LIST",
 	"operation ACL_PUT":           "only released clients send it; it shares its handler with RULE_CHANGE",

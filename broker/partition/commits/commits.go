@@ -85,6 +85,8 @@ type Commits struct {
 
 	minimums map[string]protocol.GroupOffset // guarded by mu: the last transaction of each group
 
+	resumed map[string]protocol.ResumeRecord // guarded by mu: the last record of each group that has one
+
 	metadata  metadataTable  // guarded by mu
 	pending   pendingOffsets // guarded by mu
 	nameBytes int            // guarded by mu: of the groups in table

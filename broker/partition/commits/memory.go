@@ -63,6 +63,7 @@ func (c *Commits) remove(group string) {
 	before := c.table.Len()
 	delete(c.committers, c.table.Find(group))
 	c.passed.forget(c.table.Find(group))
+	delete(c.resumed, group)
 	c.table.Remove(group)
 	c.nameBytes -= (before - c.table.Len()) * len(group)
 	c.measure()

@@ -135,9 +135,20 @@ func (c *Commits) own(r *protocol.OwnerRecord, to *uint64, isSeek bool) (index u
 			c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, nil, metadataRecord{GroupOffset: at}.appendTo(nil))
 		}
 	}
+	var resumed protocol.ResumeRecord
+	vouches := false
+	if isSeek {
+		resumed, vouches = c.vouch(r.Group, *to)
+	}
+	if vouches {
+		c.out = appendResume(c.out, resumed)
+	}
 	// Append the records, and apply them to the table.
 	var fencedClaims []*Claim
 	if index, err = c.append(); err == nil {
+		if vouches {
+			c.setResumed(resumed)
+		}
 		if needsOwnerRecord {
 			e.Own(offset.Owner{Member: r.Member, Epoch: r.Epoch, Instance: r.Instance})
 			fencedClaims = c.fenceOtherEpochs(e, r.Group, r.Epoch)

@@ -21,7 +21,7 @@ func (c *Groups) Restore(offsets []byte, owners [][]byte) error {
 	return nil
 }
 
-// Replay applies an OFFSET, OWNER, OFFSET_METADATA, TXN_PENDING or TXN_END record.
+// Replay applies an OFFSET, OWNER, OFFSET_METADATA, RESUME, TXN_PENDING or TXN_END record.
 func (c *Groups) Replay(f protocol.Frame) error {
 	switch f.Opcode() {
 	case protocol.ControlOffset:
@@ -31,6 +31,8 @@ func (c *Groups) Replay(f protocol.Frame) error {
 		return c.At(f.Index()).replayOwner(f.Body())
 	case protocol.ControlOffsetMetadata:
 		return c.At(f.Index()).replayMetadata(f)
+	case protocol.ControlResume:
+		return c.At(f.Index()).replayResume(f.Body())
 	}
 	return c.replayPending(f)
 }

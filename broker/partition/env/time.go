@@ -1,6 +1,9 @@
 package env
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // RetryPause is the pause after background work has failed.
 const RetryPause = time.Second
@@ -18,6 +21,16 @@ func NewLongLock() LongLock { return make(LongLock, 1) }
 
 // Lock waits for the lock.
 func (l LongLock) Lock() { l <- struct{}{} }
+
+// LockUnlessDone waits for the lock, and fails without it if ctx ends first.
+func (l LongLock) LockUnlessDone(ctx context.Context) error {
+	select {
+	case l <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 // Unlock releases it.
 func (l LongLock) Unlock() { <-l }

@@ -22,10 +22,10 @@ const (
 )
 
 // SendForGroup stores the dead letter of a record that a consumer group has given up, unless that letter is waiting
-// already. The caller has checked that the member owns the partition, and that the offset is visible.
+// already. The caller has checked that the offset is visible. owns fails if the member has lost the partition.
 //
 // Durability: the letter is committed.
-func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) error {
+func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter, owns func() error) error {
 	topic := s.log.Topic.Name()
 	target := settingrules.DefaultDeadLetter(topic)
 	if target == protocol.NoDeadLetter {
@@ -37,9 +37,15 @@ func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) 
 	if err != nil {
 		return err
 	}
-	s.groupTurn.Lock() // a request that timed out may still be running when its repeat arrives
+	// A request that timed out may still be running when its repeat arrives.
+	if err := s.groupTurn.LockUnlessDone(ctx); err != nil {
+		return err
+	}
 	defer s.groupTurn.Unlock()
-	sender := queueSender{s, LetterSource{Topic: topic, Partition: s.log.Number, Group: []byte(m.Group)}, to}
+	if err := owns(); err != nil { // the next owner may have listed the letters already
+		return err
+	}
+	sender := queueSender{s, s.sourceOf(m.Group), to}
 	dying := dyingOf(m, s.log.Node.Now())
 	if found, err := sender.findRecent(ctx, dying); found || err != nil {
 		return err
@@ -47,6 +53,10 @@ func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter) 
 	// If send stores nothing without an error, it has found the letter that a former leader sent.
 	_, err = sender.send(ctx, []queue.Dying{dying}, false)
 	return err
+}
+
+func (s *Sender) sourceOf(group string) LetterSource {
+	return LetterSource{Topic: s.log.Topic.Name(), Partition: s.log.Number, Group: []byte(group)}
 }
 
 // dyingOf describes a group's record as a queue describes a job that its worker has rejected.
@@ -62,7 +72,8 @@ func dyingOf(m *protocol.GroupDeadLetter, now int64) queue.Dying {
 	}
 }
 
-// findRecent reports whether the letter of a group's record is waiting among the newest letters.
+// findRecent reports whether the letter of a group's record is waiting among the newest letters. It sets the
+// source's Since to the record's time.
 func (s *queueSender) findRecent(ctx context.Context, d queue.Dying) (found bool, err error) {
 	r := s.log.Storage.FrameReader()
 	defer r.Close()
@@ -70,14 +81,13 @@ func (s *queueSender) findRecent(ctx context.Context, d queue.Dying) (found bool
 	if err != nil {
 		return false, nil // compose decides what the error means
 	}
-	source := s.source
-	source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
-	target := Partition(source.Partition, s.to.Partitions())
+	s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
+	target := Partition(s.source.Partition, s.to.Partitions())
 	end, err := s.to.End(ctx, target)
 	if err != nil {
 		return false, err
 	}
-	query := LetterQuery{Source: source, Offsets: []uint64{d.Offset}, From: end - min(end, repeatWindow)}
+	query := LetterQuery{Source: s.source, Offsets: []uint64{d.Offset}, From: end - min(end, repeatWindow), Newest: true}
 	have, err := s.to.Find(ctx, target, &query)
 	return len(have) > 0, err
 }

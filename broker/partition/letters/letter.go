@@ -1,6 +1,7 @@
 package letters
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -30,6 +31,15 @@ func Mark(topic uint64, partition uint32, offset uint64) uint64 {
 // Partition is the dead-letter partition that receives the letters of partition source.
 func Partition(source uint32, partitions int) uint32 { return source % uint32(partitions) }
 
+// PartitionsEver lists, in ascending order, the partitions that source has mapped to while a topic grew to its size.
+func PartitionsEver(source uint32, partitions int) (list []uint32) {
+	for n := 1; n <= partitions; n++ {
+		list = append(list, Partition(source, n))
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
 // Ranges works out where to search for a letter that may already have been written. mark is where the dead-letter topic
 // ended when the message, from the partition source, started dying. It adds each partition to search to from, with the
 // lowest offset. That is normally one partition, from the mark on. If the topic has been created again or gained
@@ -48,8 +58,8 @@ func Ranges(from map[uint32]uint64, topic uint64, partitions int, source uint32,
 		add(now, mark&(1<<offsetBits-1))
 		return
 	}
-	for n := 1; n <= partitions; n++ {
-		switch p := Partition(source, n); {
+	for _, p := range PartitionsEver(source, partitions) {
+		switch {
 		case known && p == then:
 			add(p, mark&(1<<offsetBits-1))
 		default:
@@ -168,7 +178,16 @@ func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
 
 // deadBefore reports whether a letter was written before a time, in ns since 1970.
 func deadBefore(h protocol.Headers, t int64) bool {
+	died, known := deadAt(h)
+	return known && died < t
+}
+
+// deadAt returns when a letter was written, in ns since 1970, or 0 if it does not say.
+func deadAt(h protocol.Headers) (ns int64, known bool) {
 	text, _ := h.Get(jobwire.HeaderDeadAt)
 	died, err := time.Parse(time.RFC3339Nano, string(text))
-	return err == nil && died.UnixNano() < t
+	if err != nil {
+		return 0, false
+	}
+	return died.UnixNano(), true
 }

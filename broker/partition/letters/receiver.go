@@ -43,6 +43,9 @@ type LetterQuery struct {
 	Offsets []uint64 // of the messages, in the source partition
 	From    uint64   // where the search starts in the dead-letter partition
 
+	// Newest limits the search to the last logread.SearchBytes of the partition, and ends it at the first find.
+	Newest bool `json:",omitempty"`
+
 	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
 	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
 	// for any other source.
@@ -55,24 +58,38 @@ type LetterQuery struct {
 //
 // Durability: the letters that it finds are committed.
 func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, err error) {
-	log, err := r.log.Ready()
+	log, end, err := r.committed(ctx)
 	if err != nil {
 		return nil, err
-	}
-	end := log.Written().Offset
-	if err := r.log.Flush(ctx); err != nil {
-		return nil, r.log.At(err)
 	}
 	wanted := make(map[uint64]bool, len(q.Offsets))
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = logread.ScanRecords(log, q.From, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) {
+	match := func(letter *protocol.Record) bool {
 		if offset, mine := q.Source.Offset(letter.Headers); mine && wanted[offset] && !r.predates(q, offset, letter) {
 			found, wanted[offset] = append(found, offset), false
 		}
-	})
+		return len(found) > 0
+	}
+	if q.Newest {
+		err = logread.ScanNewestRecords(ctx, log, logread.Range{From: q.From, To: end}, match)
+		return found, err
+	}
+	err = logread.ScanRecords(log, q.From, end, r.log.HandOverUnlessLost, func(l *protocol.Record) { match(l) })
 	return found, err
+}
+
+// committed returns the log and its written end, once that is committed.
+func (r *Receiver) committed(ctx context.Context) (log *storage.Log, end uint64, err error) {
+	if log, err = r.log.Ready(); err != nil {
+		return nil, 0, err
+	}
+	end = log.Written().Offset
+	if err := r.log.Flush(ctx); err != nil {
+		return nil, 0, r.log.At(err)
+	}
+	return log, end, nil
 }
 
 // predates reports whether a letter only seems to belong to the message at offset. A topic that was restored from a

@@ -42,6 +42,8 @@ type SenderHost interface {
 	MarkDead(ctx context.Context, generation uint32, dying []queue.Dying) error
 	// Target returns the topic with that name, which it creates if needed.
 	Target(ctx context.Context, name string) (Topic, error)
+	// FindPage searches the topic with that name, if there is one.
+	FindPage(ctx context.Context, name string, q *PageQuery) (Page, error)
 	// NoteRefused keeps err for the queue's diagnosis, and returns it.
 	NoteRefused(generation uint32, err error, target string) error
 	// Compacted reports whether compaction has removed a message.

@@ -1,6 +1,7 @@
 package logread
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -59,7 +60,7 @@ func ScanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func
 			}
 			err := ScanRecordsWhile(log, side, func(r *protocol.Record) bool {
 				found = match(r) || found
-				left[i] -= itemBytes + protocol.RecordSize(r.Key, r.Value, r.Headers)
+				left[i] -= SearchCost(r)
 				return left[i] > 0
 			})
 			if err != nil {
@@ -71,6 +72,28 @@ func ScanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func
 		}
 	}
 	return ctx.Err()
+}
+
+// SearchCost returns how much of SearchBytes a record uses.
+func SearchCost(r *protocol.Record) int {
+	return itemBytes + protocol.RecordSize(r.Key, r.Value, r.Headers)
+}
+
+// ScanNewestRecords passes the messages of a range to match, backward from its end in ranges of doubling size, and
+// within those in the order of the log. It stops at a match, or once it has read SearchBytes.
+func ScanNewestRecords(ctx context.Context, log *storage.Log, offsets Range, match func(*protocol.Record) bool) error {
+	goOn, left := true, SearchBytes
+	for step := range widening(Range{min(offsets.From, offsets.To), offsets.To}, offsets.To) {
+		err := ScanRecordsWhile(log, step[0], func(r *protocol.Record) bool {
+			left -= SearchCost(r)
+			goOn = !match(r) && left > 0
+			return goOn
+		})
+		if err := cmp.Or(err, ctx.Err()); err != nil || !goOn {
+			return err
+		}
+	}
+	return nil
 }
 
 // ScanRecordsWhile calls f for the messages of a range of offsets until f returns false. Damaged and removed messages

@@ -82,7 +82,7 @@ func (s *Spent) Record(f protocol.Frame) bool {
 		return s.hidden == 0 || r.Decode(f.Body()) == nil && r.Start < s.hidden
 	case protocol.ControlTxnDone, protocol.ControlTxnRelay, protocol.ControlLeaderAck, protocol.ControlOffsetMetadata:
 		return true
-	case protocol.ControlTxnBegin, protocol.ControlTxnPending:
+	case protocol.ControlTxnBegin, protocol.ControlTxnPending, protocol.ControlResume:
 		return true
 	case protocol.ControlTxnEnd: // it stays while the messages that it has aborted are there
 		var r txn.End

@@ -1,10 +1,13 @@
 package service
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/protocol"
@@ -167,15 +170,35 @@ var _ = serve(protocol.OpSeek, func(c *call, m *protocol.Seek) (Reply, error) {
 
 // GROUP_DEAD_LETTER needs no right on the dead-letter topic. As for a queue, the broker writes the letter itself.
 var _ = serve(protocol.OpGroupDeadLetter, func(c *call, m *protocol.GroupDeadLetter) (Reply, error) {
-	if err := protocol.ValidGroup(m.Group); err != nil {
-		return nil, err
-	}
-	if m.Epoch == 0 {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "GROUP_DEAD_LETTER without an owner epoch"}
-	}
-	p, err := c.partition(m.Partition)
+	p, err := c.ownedPartition(m.Partition, m.Group, m.Epoch)
 	if err != nil {
 		return nil, err
 	}
 	return nil, Interrupted(c.ctx, p.StoreGroupLetter(c.ctx, m))
 })
+
+// resumeTimeout ends a GROUP_RESUME before its client gives up, so that a partition without a leader is named.
+const resumeTimeout = 5 * time.Second
+
+// GROUP_RESUME needs no right on the dead-letter topic either. It reveals only offsets that the group has given up.
+var _ = serve(protocol.OpGroupResume, func(c *call, m *protocol.GroupResume) (Reply, error) {
+	p, err := c.ownedPartition(m.Partition, m.Group, m.Epoch)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, resumeTimeout)
+	defer cancel()
+	reply, err := p.ResumeGroup(ctx, m)
+	return reply, Interrupted(ctx, err)
+})
+
+// ownedPartition returns the partition of a request that only its owner in a group may make.
+func (c *call) ownedPartition(n uint32, group string, epoch uint32) (*broker.Partition, error) {
+	if err := protocol.ValidGroup(group); err != nil {
+		return nil, err
+	}
+	if epoch == 0 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: c.opcode.String() + " without an owner epoch"}
+	}
+	return c.partition(n)
+}

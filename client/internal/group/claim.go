@@ -44,6 +44,8 @@ type claim struct {
 	fromZero   bool                // Config.Load has returned 0, and Work has taken nothing since
 	removed    []wire.RemovedError // what the handler of Work has yet to accept; at most one of each kind
 	stored     uint64              // the offset that the application's store should have; see Config.Load
+	inquiry    *inquiry            // about a loaded offset, until the loop has taken the answer; nil = none
+	letters    []uint64            // the group's dead letters that Work has yet to pass, ascending
 
 	// guarded by the member's mu
 	phase        phase
@@ -76,6 +78,7 @@ type claim struct {
 	explicit uint64 // highest offset that the application committed since the loop got its batch
 
 	failure *failure // guarded by the member's mu; nil = no record holds it up
+	view    logView  // guarded by the member's mu; of the last inquiry
 
 	// guarded by the member's mu; see Input
 	inTransaction bool   // an open transaction has consumed records
@@ -395,6 +398,10 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 		return
 	}
 	m.mu.Lock()
+	if c.sub == sub && m.leaveUnknownLog(c, logView{conn, reply.Epoch}) {
+		m.mu.Unlock()
+		return
+	}
 	first := c.sub == sub && !c.started
 	if first && m.cfg.Load != nil && c.lastCommit() > reply.Start {
 		c.wouldRepeat = true

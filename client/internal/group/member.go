@@ -76,6 +76,7 @@ type Member struct {
 	skippedTo uint64              // end of that damage
 	loads     pacer               // of the calls of Config.Load
 	beyondEnd map[string]*refusal // by key; it outlasts a claim, and has at most one entry for each partition
+	inquiries chan struct{}       // has a token for each unanswered GROUP_RESUME; nil outside Work
 	warned    bool                // the warning about an untouched batch was logged
 
 	// guarded by mu

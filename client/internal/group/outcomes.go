@@ -134,7 +134,8 @@ func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, 
 	defer cancel()
 	backoff := m.peer.NewBackoff()
 	for {
-		err := m.sendDeadLetter(ctx, c.topic, &msg)
+		// The broker copies the record from its log, so the request has only its address.
+		_, _, err := m.request(ctx, protocol.OpGroupDeadLetter, c.topic, msg.AppendTo(nil))
 		if errors.Is(err, protocol.Unsupported) {
 			return fmt.Errorf("every broker must have finished the upgrade to 0.10.0: %w", err)
 		}
@@ -154,14 +155,18 @@ func (m *Member) letterFailed(c *claim, offset uint64) bool {
 	return c.failure != nil && c.failure.offset == offset && c.failure.kind == protocol.FailingLetter
 }
 
-// sendDeadLetter makes one attempt. The broker copies the record from its log, so the request has only its address.
-func (m *Member) sendDeadLetter(ctx context.Context, topic string, msg *protocol.GroupDeadLetter) error {
+// request makes one attempt on the member's connection, and returns that with the response. A test double keeps no
+// letters and loses no records, so it is not sent GROUP_RESUME.
+func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, args []byte) (*wire.Conn, []byte, error) {
 	m.mu.Lock()
 	conn := m.sendConn
 	m.mu.Unlock()
 	if conn == nil {
-		return wire.ErrDisconnected
+		return nil, nil, wire.ErrDisconnected
 	}
-	_, _, err := conn.Start(wire.NewCall(), protocol.OpGroupDeadLetter, 0, topic, msg.AppendTo(nil)).Wait(ctx)
-	return err
+	if testDouble := conn.Hello.NodeID == 0; testDouble && op == protocol.OpGroupResume {
+		return nil, nil, protocol.Unsupported
+	}
+	payload, _, err := conn.Start(wire.NewCall(), op, 0, key, args).Wait(ctx)
+	return conn, payload, err
 }

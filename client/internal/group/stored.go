@@ -95,7 +95,8 @@ func (m *Member) awaitingLoad() (list []*claim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, c := range m.order {
-		if c.loadDue && c.announced && c.phase == held {
+		inquiring := c.inquiry != nil && !c.inquiry.done.Load()
+		if c.loadDue && c.announced && c.phase == held && !inquiring {
 			list = append(list, c)
 		}
 	}
@@ -103,34 +104,58 @@ func (m *Member) awaitingLoad() (list []*claim) {
 	return list
 }
 
-// loadOffset loads the offset of a claim, and moves the claim if that is not the expected one. ids has the topics that
-// were identified since the claim was assigned.
+// loadOffset loads the offset of a claim, and moves the claim if that is not the expected one. If the broker must be
+// asked first, the claim waits, and the next call takes the answer.
 func (m *Member) loadOffset(ctx context.Context, c *claim, ids map[string]uint64) error {
+	if c.inquiry != nil {
+		offset, err := m.conclude(c)
+		if err != nil {
+			return err
+		}
+		return m.adopt(c, offset)
+	}
+	offset, err := m.callLoad(ctx, c, ids)
+	if err != nil {
+		return err
+	}
+	if !m.needsInquiry(c, offset) {
+		return m.adopt(c, offset)
+	}
+	c.inquiry = &inquiry{offset: offset}
+	go m.inquire(c, c.inquiry)
+	return nil
+}
+
+// callLoad calls Config.Load. ids has the topics that were identified since the claim was assigned.
+func (m *Member) callLoad(ctx context.Context, c *claim, ids map[string]uint64) (offset uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.peer.RequestTimeout)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
 	if c.key == "" {
 		id, err := m.identify(ctx, c.topic, ids)
 		if err != nil {
-			return err
+			return 0, err
 		}
 		c.key = fmt.Sprintf("%s/%s/%d/%016x", m.cfg.Group, c.topic, c.partition, id)
 	}
-	var offset uint64
 	load := func(ctx context.Context, c *claim) (err error) {
 		offset, err = m.cfg.Load(ctx, c.topic, c.partition, c.key)
 		return err
 	}
 	m.busy.Store(true) // checkStuck also times this function
-	err := queue.Call(ctx, load, c)
+	err = queue.Call(ctx, load, c)
 	m.noteStep()
 	m.busy.Store(false)
-	if err != nil {
-		return err
+	if err == nil && offset > math.MaxInt64 {
+		err = fmt.Errorf("%d is not an offset; return 0 if none is stored", int64(offset))
 	}
-	if offset > math.MaxInt64 {
-		return fmt.Errorf("%d is not an offset; return 0 if none is stored", int64(offset))
-	}
+	return offset, err
+}
+
+// adopt lets a claim go on from a loaded offset.
+//
+// Errors: *refusal.
+func (m *Member) adopt(c *claim, offset uint64) error {
 	if r := m.refusalOf(c); r != nil && r.offset == offset {
 		return r
 	}

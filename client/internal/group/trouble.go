@@ -47,6 +47,8 @@ type trouble struct {
 	due      int64  // earliest time of the next call
 	lettered uint64 // one past the record whose dead letter is durable, while the stored offset is before it; 0 = none
 
+	letterInDoubt bool // the request for a letter of the record at offset has failed, but may have stored it
+
 	// The record that holds up the claim, if attempts is not 0.
 	offset   uint64
 	attempts int
@@ -125,7 +127,7 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 		}
 		// The refusal comes first, because a long text is shortened.
 		err = fmt.Errorf("its dead letter was not stored: %w; the handler returned: %w", refusal, err)
-		kind = protocol.FailingLetter
+		kind, c.trouble.letterInDoubt = protocol.FailingLetter, true
 	}
 	w.pacerOf(c).fail(m.now())
 	if !alone && c.trouble.isolated() {

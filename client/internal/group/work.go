@@ -99,6 +99,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, en
 	paced := *cfg
 	paced.commitPause = commitPause
 	m := start(peer, &paced)
+	m.inquiries = make(chan struct{}, maxInquiries)
 	entered(m)
 	defer left(m)
 	defer m.shutdown()
@@ -225,6 +226,7 @@ func (w *worker) takeFrom(c *claim) error {
 	}
 	before := w.records
 	damage := w.decode(b, limit)
+	w.omitLetters(c, before)
 	if w.records > before { // any damage comes again, at the start of the next batch
 		w.shares = append(w.shares, share{batch: b, records: w.records - before})
 		return nil

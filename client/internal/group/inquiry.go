@@ -1,0 +1,159 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Before Work reads from a stored offset, it asks the broker two things. Has the log lost records below that offset,
+// whose offsets are now those of others? And which records from there on are dead letters of the group, and so count
+// only as their redriven copies? Only a claim's owner adds letters, so the answer holds until the claim moves again.
+
+// maxInquiries bounds a member's unanswered GROUP_RESUME requests.
+const maxInquiries = 16
+
+// logView identifies the log of which the broker has spoken. A restore can repeat an epoch that a crash has used, but
+// it ends every connection. The zero value stands for a broker that cannot be asked.
+type logView struct {
+	conn  *wire.Conn
+	epoch uint32
+}
+
+// inquiry asks about one stored offset. It has its own goroutine, so that a partition without a leader delays no other.
+//
+// Ownership: that goroutine until done is set, and then the loop.
+type inquiry struct {
+	offset uint64
+	done   atomic.Bool
+
+	view    logView
+	intact  uint64   // below offset if the log has lost records
+	letters []uint64 // ascending
+	err     error
+}
+
+// needsInquiry reports whether the broker must be asked before a claim goes on from a loaded offset.
+func (m *Member) needsInquiry(c *claim, offset uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	forWork := m.inquiries != nil
+	return forWork && (c.unplaced || offset != c.stored || c.trouble.letterInDoubt)
+}
+
+// inquire runs q, and wakes the loop.
+func (m *Member) inquire(c *claim, q *inquiry) {
+	defer concurrent.Wake(m.available)
+	defer q.done.Store(true)
+	msg := protocol.GroupResume{Partition: c.partition, Group: m.cfg.Group, Epoch: c.epoch, Offset: q.offset}
+	q.intact = q.offset
+	for !c.quit.Load() {
+		reply, view, err := m.askToResume(c.topic, &msg)
+		if errors.Is(err, protocol.Fenced) { // the partition has a newer owner
+			m.mu.Lock()
+			m.lose(c, err)
+			m.mu.Unlock()
+		}
+		if err != nil {
+			q.err = err
+			return
+		}
+		if q.view.conn != nil && view != q.view { // the earlier pages are of another log
+			q.view, q.letters, msg.From = view, nil, protocol.LetterPosition{}
+			continue
+		}
+		q.view, q.intact, q.letters = view, reply.Intact, append(q.letters, reply.Letters...)
+		if !reply.More {
+			slices.Sort(q.letters)
+			return
+		}
+		msg.From = reply.Next
+	}
+}
+
+// askToResume gets one page of the answer, and waits for it through a failover.
+func (m *Member) askToResume(topic string, msg *protocol.GroupResume) (protocol.GroupResumeReply, logView, error) {
+	m.inquiries <- struct{}{}
+	defer func() { <-m.inquiries }()
+	ctx, cancel := context.WithTimeout(m.life, m.peer.RequestTimeout)
+	defer cancel()
+	reply := protocol.GroupResumeReply{Intact: msg.Offset}
+	backoff := m.peer.NewBackoff()
+	for giveUpAt := m.now() + int64(letterPatience); ; {
+		conn, payload, err := m.request(ctx, protocol.OpGroupResume, topic, msg.AppendTo(nil))
+		if errors.Is(err, protocol.Unsupported) { // such a broker stores no letters of groups either
+			return reply, logView{}, nil
+		}
+		if err == nil {
+			err = reply.Decode(payload)
+			return reply, logView{conn, reply.LogEpoch}, err
+		}
+		if !wire.Retriable(err) || m.now() >= giveUpAt || !m.peer.Pause(ctx, backoff.Next()) {
+			return reply, logView{}, err
+		}
+	}
+}
+
+// conclude applies the answer to a claim's finished inquiry, and returns its offset.
+//
+// Errors: *refusal.
+func (m *Member) conclude(c *claim) (offset uint64, err error) {
+	q := c.inquiry
+	c.inquiry = nil
+	if q.err != nil {
+		reason := fmt.Sprintf("the broker cannot say which records are dead letters: %v", q.err)
+		return 0, &refusal{offset: q.offset, reason: reason}
+	}
+	if q.intact < q.offset {
+		reason := fmt.Sprintf("%d is stored, but the log was restored or cut at %d; store %d under the key %s",
+			q.offset, q.intact, q.intact, c.key)
+		return 0, &refusal{offset: q.offset, reason: reason}
+	}
+	_, letterArrived := slices.BinarySearch(q.letters, c.trouble.offset)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// Reading begins again if what was read ahead may be of another log, or if its first record has a letter after all.
+	c.unplaced = c.unplaced || c.view != q.view || c.trouble.letterInDoubt && letterArrived
+	c.view, c.letters, c.trouble.letterInDoubt = q.view, q.letters, false
+	return q.offset, nil
+}
+
+// leaveUnknownLog ends a new subscription to another log than that of the claim's last inquiry, and makes the loop load
+// the offset again. It reports whether it did. The caller holds mu.
+func (m *Member) leaveUnknownLog(c *claim, view logView) bool {
+	if c.view.conn == nil || c.view == view {
+		return false
+	}
+	m.stale = append(m.stale, m.stop(c))
+	c.unplaced, c.loadDue = true, true
+	concurrent.Wake(m.wake)
+	concurrent.Wake(m.available)
+	return true
+}
+
+// omitLetters takes the dead letters out of the call's records from number first on, which are those of a claim.
+func (w *worker) omitLetters(c *claim, first int) {
+	if len(c.letters) == 0 || w.records == first {
+		return
+	}
+	records := w.m.records.places[first:w.records]
+	passed, _ := slices.BinarySearch(c.letters, records[0].Offset)
+	c.letters = c.letters[passed:]
+	kept := 0
+	for i, r := range records {
+		if _, isLetter := slices.BinarySearch(c.letters, r.Offset); !isLetter {
+			records[kept], records[i] = r, records[kept] // the store keeps each of its places
+			kept++
+		}
+	}
+	w.records = first + kept
+	if w.records == 0 { // no call may follow, whose end would empty the buffer
+		w.buffer, w.bytes = w.buffer[:0], 0
+	}
+}
