@@ -170,7 +170,7 @@ var (
 	GroupHandOver   = histogram("millrace_group_rebalance_duration_seconds", "Time a moving partition was paused, from when its former owner was asked to stop or was lost.", works)
 	GroupPaused     = counter("millrace_group_partitions_paused_seconds_total", `Total time moving partitions were paused. Divide by millrace_group_moves_total{outcome="granted"} for the mean.`)
 	GroupExpired    = counter("millrace_group_members_expired_total", "Members that were lost without leaving.")
-	GroupLag        = gauge("millrace_group_lag_records", "Records from the committed offsets to the visible ends, over all partitions of the groups' topics; a partition without a commit counts from its first record.", "group", "topic").detailed()
+	GroupLag        = gauge("millrace_group_lag_records", "At most how many records lie between the committed offsets and the visible ends, over all partitions of the groups' topics; a partition without a commit counts from its first record.", "group", "topic").detailed()
 	GroupLagSeconds = gauge("millrace_group_lag_seconds", "Age of the oldest uncommitted record over all partitions.", "group", "topic").detailed()
 	GroupCommitted  = counter("millrace_group_committed_total", "Offsets committed by groups.").of("commits")
 	GroupFenced     = counter("millrace_group_fenced_commits_total", "Commits refused because another member owns the partition.")

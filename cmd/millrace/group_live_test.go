@@ -329,8 +329,8 @@ func TestLagIsCheckedAsMonitoringPluginsDo(t *testing.T) {
 			code cli.ExitCode
 			text string
 		}{
-			"check lag g --warn 8":                                {0, `^LAG OK - g: 7 records, \d+\.\d s behind, most in t/1 \| lag=7;8;;0 age=\d+(\.\d+)?s;;;0\n$`},
-			"check lag g t --warn 7 --crit 1k":                    {1, `^LAG WARNING - g of t: 7 records, .* \| lag=7;7;1000;0 `},
+			"check lag g --warn 8":                                {0, `^LAG OK - g: at most 7 records, \d+\.\d s behind, most in t/1 \| lag=7;8;;0 age=\d+(\.\d+)?s;;;0\n$`},
+			"check lag g t --warn 7 --crit 1k":                    {1, `^LAG WARNING - g of t: at most 7 records, .* \| lag=7;7;1000;0 `},
 			"check lag g --warn 1 --crit 7":                       {2, `^LAG CRITICAL - g: `},
 			"check lag g --warn-age 1h":                           {0, `age=\S+;3600;;0\n$`},
 			"check lag g --crit-age 0":                            {2, `^LAG CRITICAL - `},

@@ -48,7 +48,7 @@ func TestUnreadablePartitionIsReportedAndDoesNotBlockGroups(t *testing.T) {
 
 		got = talk(b, "", "check", "lag", "g", "--warn", "10")
 		require.Equal(t, cli.ExitCode(3), got.code)
-		require.Regexp(t, `^LAG UNKNOWN - g: 3 records.*, t/1 cannot be read: .*STORAGE_FAILED`, got.stdout)
+		require.Regexp(t, `^LAG UNKNOWN - g: at most 3 records in the readable partitions.*, t/1 cannot be read: .*STORAGE_FAILED`, got.stdout)
 		require.Equal(t, cli.ExitCode(2), talk(b, "", "check", "lag", "g", "--crit", "3").code, "what is bad counts more than what is not known")
 
 		got = talk(b, "", "consume", "t", "-g", "g", "-n", "3")

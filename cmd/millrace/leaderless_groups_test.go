@@ -25,13 +25,13 @@ func TestCheckLagSaysThatAnUnavailableTopicMayBeMissing(t *testing.T) {
 			require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
 		}
 		c.Settle()
-		assert.Regexp(t, `CRITICAL - g: 2 records, .* most in single/0 \|`, run("check lag g --crit 2").stdout)
+		assert.Regexp(t, `CRITICAL - g: at most 2 records, .* most in single/0 \|`, run("check lag g --crit 2").stdout)
 
 		dead := c.Leader("single", 0)
 		node = c.Others(dead)[0]
 		dead.Kill()
 		testenv.Sleep(10 * time.Second)
-		assert.Regexp(t, `UNKNOWN - g: 0 records, .* topics may be missing.* lag=U`, run("check lag g --crit 2").stdout)
+		assert.Regexp(t, `UNKNOWN - g: 0 records in the readable partitions, .* topics may be missing.* lag=U`, run("check lag g --crit 2").stdout)
 		assert.Regexp(t, `UNKNOWN .* leader does not answer`, run("check lag g single --crit 2").stdout)
 		assert.Regexp(t, `OK - g of triple: 0 records, 0.0 s behind \|`, run("check lag g triple --crit 2").stdout)
 	})

@@ -88,7 +88,7 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 			{"groups ls -q", `g +empty`, cli.ExitOK},
 			{"groups show g -q -o csv", `s,2,`, cli.ExitOK},
 			{"groups ls", `g +empty`, cli.ExitOK},
-			{"groups show g", `lag at least .*\n1 of 3 partitions is unavailable`, cli.ExitOK},
+			{"groups show g", `lag .* in the readable partitions.*\n1 of 3 partitions is unavailable`, cli.ExitOK},
 			{"subs ls s", `q .* unavailable`, cli.ExitTimeout},
 			{"subs ls", `s +q +unavailable`, cli.ExitTimeout},
 			{"subs show s q", `without partition 0: 4 accepted = 2 ready`, cli.ExitTimeout},

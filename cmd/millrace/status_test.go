@@ -271,7 +271,7 @@ func TestLagLeavesOutAndMarksAPartitionThatCannotBeRead(t *testing.T) {
 		require.NoError(t, os.RemoveAll(onlyMatch(t, b.Dir(), "topics", "t.*", "1")))
 		b.Resume()
 		require.Regexp(t, `(?m)^g +0 +5\+\? `, must(t, b, "", "top", "-n", "1", "-i", "50ms"))
-		require.Regexp(t, `^LAG WARNING - g: 5 records.*t/1 cannot be read.* \| lag=U;5;;0 age=U;;;0\n$`, talk(b, "", "check", "lag", "g", "--warn", "5").stdout)
+		require.Regexp(t, `^LAG WARNING - g: at most 5 records.*t/1 cannot be read.* \| lag=U;5;;0 age=U;;;0\n$`, talk(b, "", "check", "lag", "g", "--warn", "5").stdout)
 	})
 }
 

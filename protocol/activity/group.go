@@ -19,7 +19,7 @@ const (
 type GroupActivity struct {
 	State      State   `json:"state" doc:"The kind of diagnosis: idle, healthy, measuring, draining, behind, falling_behind, failing, stalled, no_member, unavailable or unknown."`
 	Diagnosis  string  `json:"diagnosis" doc:"One sentence for people."`
-	Lag        uint64  `json:"lag" doc:"Messages."`
+	Lag        uint64  `json:"lag" doc:"At most this many messages wait."`
 	Published  float64 `json:"published_per_second" doc:"Like the next, the mean of the last 30 to 60 s."`
 	Committed  float64 `json:"committed_per_second"`
 	Partitions int     `json:"partitions"`
@@ -82,18 +82,18 @@ func (r *GroupReading) Add(o *GroupReading) {
 func ExplainGroup(r *GroupReading, c Coverage) GroupActivity {
 	g := GroupActivity{Lag: r.Lag, Published: Round(r.Flow.Published), Committed: Round(r.Flow.Committed), Partitions: c.Partitions, Measured: r.Partitions}
 	if n := c.Unavailable; n > 0 {
-		lag := count(r.Lag, "message")
-		// Further partitions were not measured, so their lag is missing.
-		if r.Partitions+n < c.Partitions {
-			lag = "at least " + lag
+		counted := "the others"
+		if r.Partitions+n < c.Partitions { // further partitions were not measured
+			counted = "the measured ones"
 		}
 		g.State = Unavailable
-		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of the others is %s.", n, display.Count(c.Partitions, "partition"), display.Plural(n, "is", "are"), lag)
+		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of %s is %s.",
+			n, display.Count(c.Partitions, "partition"), display.Plural(n, "is", "are"), counted, r.lagText())
 		return g
 	}
 	state, sentence := r.cause()
 	if r.Removed > 0 {
-		sentence += "; retention or a trim removed " + count(r.Removed, "uncommitted message")
+		sentence += "; retention or a trim removed at most " + count(r.Removed, "uncommitted message")
 	}
 	if r.Transaction != nil {
 		sentence += "; " + r.Transaction.String()
@@ -102,10 +102,14 @@ func ExplainGroup(r *GroupReading, c Coverage) GroupActivity {
 	return g
 }
 
+// lagText is the lag in words. It counts offsets, some of which may have no message for the group.
+func (r *GroupReading) lagText() string { return display.AtMost(r.Lag, count(r.Lag, "message")) }
+
 // cause returns the state of a consumer group and the sentence that explains it. The first case that applies wins. A
 // group that is late is judged by comparing how fast messages arrive and are committed in its late partitions.
 func (r *GroupReading) cause() (State, string) {
-	in, out, lag := r.LateFlow.Published, r.LateFlow.Committed, waiting(r.Lag, "message")
+	in, out := r.LateFlow.Published, r.LateFlow.Committed
+	lag := display.AtMost(r.Lag, waiting(r.Lag, "message"))
 	switch {
 	case r.Lag == 0 && r.Flow == Flow{}:
 		return Idle, "No message waits for the group"
@@ -120,9 +124,10 @@ func (r *GroupReading) cause() (State, string) {
 	case r.Stuck > 0:
 		return Stalled, fmt.Sprintf("Nothing was committed%s for at least %s, and %s", r.where(r.Stuck, r.StuckIn), span(r.StuckFor.Seconds()), lag)
 	case out == 0:
-		return Measuring, lag + ", and it is too early to tell how fast the group reads"
+		return Measuring, "The lag is " + r.lagText() + ", and it is too early to tell how fast the group reads"
 	case out > margin*in:
-		return Draining, fmt.Sprintf("The group is catching up, and its lag of %s will be gone in about %s", count(r.Lag, "message"), span(float64(r.Lag)/(out-in)))
+		return Draining, fmt.Sprintf("The group is catching up, and its lag of %s will be gone in about %s",
+			r.lagText(), span(float64(r.Lag)/(out-in)))
 	case in > margin*out:
 		return FallingBehind, fmt.Sprintf("Messages arrive %s times as fast as they are committed%s, and %s", factor(in/out), r.where(r.Late, r.Slowest), lag)
 	}

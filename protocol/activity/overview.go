@@ -52,7 +52,7 @@ type NamedQueue struct {
 type LaggedGroup struct {
 	Name      string `json:"name"`
 	Urgency   int    `json:"urgency" doc:"As for queues."`
-	Lag       uint64 `json:"lag" doc:"Messages. The diagnosis says if it leaves out partitions."`
+	Lag       uint64 `json:"lag" doc:"At most this many messages wait in the measured partitions."`
 	State     State  `json:"state"`
 	Diagnosis string `json:"diagnosis"`
 }

@@ -325,7 +325,7 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.traffic(1000)
 			defer s.member(0)()
 			testenv.Sleep(15 * time.Second)
-		}, 12, activity.NoMember, `^The group has no member, and \d+ messages wait\.$`},
+		}, 12, activity.NoMember, `^The group has no member, and at most \d+ messages wait\.$`},
 		{"a group is too slow", ofGroup, func(s scene) {
 			s.traffic(1)
 			s.member(time.Second)
@@ -341,14 +341,14 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.traffic(1000)
 			testenv.Sleep(time.Second) // the member is busy with its first message
 			s.every(5*time.Second, func(int) { s.ok("POST /v1/topics/t/trim", `{"before":"end"}`) })
-		}, 53, activity.FallingBehind, `^The group loses messages, and \d+ messages wait; retention or a trim removed \d+ uncommitted messages\.$`},
+		}, 53, activity.FallingBehind, `^The group loses messages, and at most \d+ messages wait; retention or a trim removed at most \d+ uncommitted messages\.$`},
 		{"a group's idle topic was trimmed", ofGroup, func(s scene) {
 			s.fill("idle", 3)
 			s.ok("POST /v1/groups/g/seek", `{"topic":"idle","to":"start"}`)
 			s.ok("POST /v1/topics/idle/trim", `{"before":"end"}`)
 			s.traffic(1000)
 			s.member(400 * time.Millisecond)
-		}, 15, activity.Healthy, `^The group keeps up; retention or a trim removed 3 `},
+		}, 15, activity.Healthy, `^The group keeps up; retention or a trim removed at most 3 `},
 		{"a group hangs", ofGroup, func(s scene) {
 			s.traffic(1)
 			s.member(time.Hour)
@@ -545,18 +545,18 @@ func TestRemovalIsNoProgress(t *testing.T) {
 			slowly(s, 0, 22)
 			trim(s, 800)
 			slowly(s, 22, 25)
-		}, 0, activity.FallingBehind, `^The group loses messages, and 200 messages wait; retention or a trim removed 776 `},
+		}, 0, activity.FallingBehind, `^The group loses messages, and at most 200 messages wait; retention or a trim removed at most 776 `},
 		{"a group jumps over removed messages", ofGroup, func(s scene) {
 			slowly(s, 0, 22)
 			trim(s, 800)
 			slowly(s, 800, 803)
-		}, 0, activity.Draining, `lag of 198 messages will be gone in about [34] minutes\.$`},
+		}, 0, activity.Draining, `lag of at most 198 messages will be gone in about [34] minutes\.$`},
 		{"messages are removed after their commit", ofGroup, func(s scene) {
 			slowly(s, 0, 22)
 			commit(s, 800)
 			trim(s, 800)
 			slowly(s, 800, 803)
-		}, 0, activity.Draining, `lag of 198 messages will be gone in about \d seconds\.$`},
+		}, 0, activity.Draining, `lag of at most 198 messages will be gone in about \d seconds\.$`},
 		{"a queue is trimmed", "", func(s scene) {
 			s.poller("slow", "ack")
 			testenv.Sleep(21500 * time.Millisecond)

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 )
@@ -142,12 +143,8 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 	if err := raw.Of(cl).Ask(ctx, protocol.OpGroupActivity, c.Args[0], nil, explained); err != nil {
 		return err
 	}
-	lag := cli.Plural(int(facts.Lag), "record")
-	if slices.ContainsFunc(facts.Partitions, func(p PartitionFacts) bool { return p.Lag == nil }) {
-		lag = "at least " + lag
-	} else if facts.Lag > 0 {
-		lag = "at most " + lag
-	}
+	unreadable := func(p PartitionFacts) bool { return p.Lag == nil }
+	lag := LagText(facts.Lag, slices.ContainsFunc(facts.Partitions, unreadable))
 	return c.Object(explainedFacts{facts, explained}, func(w io.Writer) {
 		fmt.Fprintf(w, "%s   %s   generation %d   %s   lag %s%s\n", cli.Printable(facts.Group), facts.State, facts.Generation, cli.Plural(len(facts.Members), "member"),
 			lag, behindText(facts.LagSeconds))
@@ -250,3 +247,12 @@ func partitionRows(c *cli.Call, list []PartitionFacts, rates bool) error {
 
 // hideSlashes lets the wildcards of path.Match match a slash, which is an ordinary character in a group's name.
 func hideSlashes(s string) string { return strings.ReplaceAll(s, "/", "\x00") }
+
+// LagText is a lag in words. incomplete says that it leaves out partitions which cannot be read.
+func LagText(lag uint64, incomplete bool) string {
+	text := display.AtMost(lag, cli.Plural(int(lag), "record"))
+	if incomplete {
+		text += " in the readable partitions"
+	}
+	return text
+}

@@ -43,13 +43,15 @@ var CheckLag = cli.Command{
 	MinArgs: 1, MaxArgs: 2,
 	Summary: "Check a group's lag, as a monitoring plugin",
 	Help: "# Output and exit codes\n" +
-		`Prints one line, such as "LAG OK - billing: 12 records, 0.4 s behind | lag=12;1000;10000;0 age=0.4s;;60;0", and ` +
+		"Prints one line, such as " +
+		`"LAG OK - billing: at most 12 records, 0.4 s behind | lag=12;1000;10000;0 age=0.4s;;60;0", and ` +
 		"exits with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN).\n" +
 		`With -o json: {"state","group","topic","partitions","lag","age_seconds","worst","problem"}; worst is the ` +
 		"partition with the most lag.\n" +
 		"# Thresholds\n" +
 		"Lag is the number of records, over all partitions, from the committed offset (or the first record, without a " +
-		"commit) to the end. Age is that of the oldest uncommitted record. A threshold is met at or above its value, and " +
+		"commit) to the end. It is an upper bound, because compacted records and those meant for a queue count too. " +
+		"Age is that of the oldest uncommitted record. A threshold is met at or above its value, and " +
 		"at least one is required.\n" +
 		"# When the result is UNKNOWN\n" +
 		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does " +
@@ -268,7 +270,7 @@ func (v *verdict) line(l *limits) string {
 	if v.Partitions == 0 {
 		return name + ": " + clean(v.Problem)
 	}
-	text := fmt.Sprintf("%s: %s", name, cli.Plural(int(v.Lag), "record"))
+	text := fmt.Sprintf("%s: %s", name, groups.LagText(v.Lag, v.unread != "" || v.partial))
 	lag, age := strconv.FormatUint(v.Lag, 10), "0s"
 	if v.Age != nil {
 		text += fmt.Sprintf(", %.1f s behind", *v.Age)

@@ -205,7 +205,7 @@ func (f *TopFrame) lines(addr string, most int) []string {
 	forGroups := min(len(f.Groups), max(room/2, room-len(f.Queues)))
 	if len(f.Groups) > 0 && forGroups > 0 {
 		table := cli.NewTextTable()
-		table.Add([]string{"GROUP", "MEMBERS", "LAG", "BEHIND"})
+		table.Add([]string{"GROUP", "MEMBERS", "LAG AT MOST", "BEHIND"})
 		for _, g := range f.Groups[:forGroups] {
 			behind := "-"
 			if g.LagSeconds != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
@@ -416,10 +417,7 @@ func countRemoval(ctx context.Context, cl *client.Client, name string) (removal,
 
 // countedRecords is a number of records in words, for a count that may lack some partitions.
 func countedRecords(n uint64, uncounted int) string {
-	text := cli.Plural(int(n), "record")
-	if n > 0 { // it counts offsets, also those of aborted and compacted messages
-		text = "at most " + text
-	}
+	text := display.AtMost(n, cli.Plural(int(n), "record")) // it counts offsets, also of aborted and compacted messages
 	if uncounted > 0 {
 		text += " plus an unknown number in " + cli.Plural(uncounted, "partition")
 	}

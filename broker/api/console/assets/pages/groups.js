@@ -75,7 +75,7 @@ function groupDetails(g) {
 
 export async function groupPage(view, name) {
   const lacks = await view.rights({ group: name });
-  const messages = new Chart('Lag in messages', [['Lag', 'accent', g => g.lag]], compact);
+  const messages = new Chart('Lag in messages, at most', [['Lag', 'accent', g => g.lag]], compact);
   const seconds = new Chart('Lag in time', [['Lag', 'warn', g => g.lag_seconds]], duration);
   const charts = h('div.columns', {}, messages.element, seconds.element);
   const sample = async () => {
