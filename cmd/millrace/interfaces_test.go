@@ -149,6 +149,7 @@ func TestBothInterfacesFindTheSameMessages(t *testing.T) {
 			{"trace " + waiting, trace + "partition=2&ticket=" + ticket, waiting, ""},
 			{"trace tasks.mail/2@0", trace + "partition=2&offset=0", "tasks.mail/2@0", ""}, // it has a dead letter
 			{"trace tasks.mail --key nobody", trace + "key=nobody", "", ""},
+			{"trace orders --key ann", "/v1/topics/orders/trace?key=ann", "orders/0@0", "orders/0@1"},
 			{"trace orders --key hidden", "/v1/topics/orders/trace?key=hidden", "", "orders/0@1"},
 		} {
 			got := talk(b, "", strings.Fields(c.line+" -o json")...)
@@ -167,7 +168,8 @@ func TestBothInterfacesFindTheSameMessages(t *testing.T) {
 			require.Equal(t, http.StatusOK, status, "%s: %s", c.path, body)
 			var response httpFindings
 			require.NoError(t, json.Unmarshal(body, &response))
-			assert.Equal(t, printed, response.list(topic), c.path)
+			traced, _, _ := strings.Cut(strings.Fields(c.line)[1], "/") // a search names its own topics
+			assert.Equal(t, printed, response.list(traced), c.path)
 			assert.Equal(t, c.stoppedAt, response.StoppedAt, c.path)
 		}
 

@@ -28,7 +28,7 @@ type traceEvents struct {
 	Jobs      []jobStatus  `json:"jobs,omitzero" doc:"In a trace by offset or ticket: the message's current status in each of the first 64 queues."`
 	Events    []traceEvent `json:"events" doc:"By message, then by time."`
 	Truncated bool         `json:"truncated" doc:"There are more events than limit."`
-	StoppedAt string       `json:"stopped_at,omitzero" doc:"If there are no events: the first address of an open transaction. No search goes beyond it."`
+	StoppedAt string       `json:"stopped_at,omitzero" doc:"In a search: the first address of an open transaction. The messages in and behind open transactions are not searched."`
 	omissions
 }
 
@@ -127,6 +127,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	if err := t.FindHeader(a.ctx, a.Client, a.available, in.headers()); err != nil {
 		return out, err
 	}
+	out.StoppedAt = t.StoppedAt(a.ctx, a.Client, a.available)
 	err = t.Each(a.ctx, a.Client, a.available, a.mayRead, func(h *jobs.History) error {
 		if t.ByPosition() { // there is only one message
 			for _, s := range h.Statuses(a.ctx, a.Client) {
@@ -143,10 +144,6 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	})
 	if out.Truncated = errors.Is(err, errPageFull); err != nil && !out.Truncated {
 		return out, err
-	}
-	// If nothing was found, an open transaction may have stopped the search early, so report where.
-	if len(out.Events) == 0 {
-		out.StoppedAt = t.StoppedAt(a.ctx, a.Client, a.available)
 	}
 	return out, nil
 }

@@ -64,8 +64,12 @@ func (t *Trace) Each(ctx context.Context, cl *client.Client, view *manage.Availa
 	return err
 }
 
-// StoppedAt returns the address at which an open transaction ends a search, or "". It explains why nothing was found.
+// StoppedAt returns the first address at which an open transaction ends a search, or "". Call it before the search, so
+// that a transaction which ends in between is not missed.
 func (t *Trace) StoppedAt(ctx context.Context, cl *client.Client, view *manage.Availability) string {
+	if t.ByPosition() { // it fails if its message is hidden
+		return ""
+	}
 	list, _ := manage.ListTransactions(ctx, cl, view, t.Topic, t.Partition) // the trace is worth showing without them
 	for _, p := range list {
 		if open, found := p.Blocking(); found {

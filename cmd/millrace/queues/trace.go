@@ -37,6 +37,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV {
 		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy", "parent", "continued_by")
 	}
+	stoppedAt := trace.StoppedAt(ctx, cl, view)
 	messages := 0
 	err = trace.Each(ctx, cl, view, func(string) bool { return true }, func(h *jobs.History) error {
 		messages++
@@ -54,10 +55,14 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		}
 	}
 	if messages > 0 || len(view.Skipped) > 0 {
+		if stoppedAt != "" {
+			c.Notice("a transaction is open at %s; the messages in and behind it are not searched", stoppedAt)
+		}
 		return verb.Omitted(view)
 	}
-	if at := trace.StoppedAt(ctx, cl, view); at != "" {
-		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open", trace.Topic, at))
+	if stoppedAt != "" {
+		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open",
+			trace.Topic, stoppedAt))
 	}
 	return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s", trace.Topic))
 }

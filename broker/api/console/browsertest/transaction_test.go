@@ -32,6 +32,8 @@ func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
 
 	b.open("/search?text=k")
 	b.see(".note", "An open transaction in orders/1")
+	b.open("/trace?topic=orders&key=k")
+	b.see(".note", "An open transaction at orders/1@")
 	b.open("/topics/orders")
 	b.see(".note", "hides the messages in and behind it in partition 1")
 	b.click("main a", "Transactions")

@@ -51,7 +51,7 @@ async function result(view) {
   const partition = view.query.partition ?? (offset || ticket ? 0 : undefined);
   const lacks = await view.rights({ topic });
   const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
-  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, id, partial: true }), ({ jobs = [], events, truncated, unavailable }) => {
+  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, id, partial: true }), ({ jobs = [], events, truncated, unavailable, stopped_at: stoppedAt }) => {
     const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
       const placed = list.findLast(e => e.offset !== undefined);
@@ -63,7 +63,8 @@ async function result(view) {
     });
     const hasParent = events.some(e => e.parent);
     const statuses = jobs.map(job => statusCard(view, job, (job.continued || hasParent) && link(jobHref(job), 'Show the flow')));
-    return [omitted({ unavailable }), statuses, truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
+    const hidden = stoppedAt && note(`An open transaction at ${stoppedAt} hides the messages in and behind it.`, 'warn');
+    return [omitted({ unavailable }), hidden, statuses, truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
   });
   if (!offset) return trace;
   return h('div.columns', {}, trace,
