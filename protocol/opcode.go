@@ -29,6 +29,7 @@ const (
 
 	OpRemovalPreview    Opcode = 0x1F
 	OpCompactionExplain Opcode = 0x26
+	OpQueueContent      Opcode = 0x27
 
 	OpSchemaPut    Opcode = 0x18
 	OpSchemaGet    Opcode = 0x19

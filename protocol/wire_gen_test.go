@@ -193,6 +193,8 @@ func declaredMessages() map[string]message {
 		"SchemaListReply":       new(schemawire.ListReply),
 		"RemovalPreview":        new(settingrules.RemovalQuery),
 		"RemovalPreviewReply":   new(settingrules.Removal),
+		"QueueContentQuery":     new(settingrules.QueueContentQuery),
+		"QueueContent":          new(settingrules.QueueContent),
 		"CompactionInquiry":     new(settingrules.CompactionInquiry),
 		"CompactionExplanation": new(settingrules.CompactionExplanation),
 		"LabelChange":           new(settingrules.LabelChange),
@@ -394,6 +396,8 @@ func FuzzSchemaPutReply(f *testing.F)        { fuzzMessage(f, "SchemaPutReply") 
 func FuzzSchemaListReply(f *testing.F)       { fuzzMessage(f, "SchemaListReply") }
 func FuzzRemovalPreview(f *testing.F)        { fuzzMessage(f, "RemovalPreview") }
 func FuzzRemovalPreviewReply(f *testing.F)   { fuzzMessage(f, "RemovalPreviewReply") }
+func FuzzQueueContentQuery(f *testing.F)     { fuzzMessage(f, "QueueContentQuery") }
+func FuzzQueueContent(f *testing.F)          { fuzzMessage(f, "QueueContent") }
 func FuzzCompactionInquiry(f *testing.F)     { fuzzMessage(f, "CompactionInquiry") }
 func FuzzCompactionExplanation(f *testing.F) { fuzzMessage(f, "CompactionExplanation") }
 func FuzzLabelChange(f *testing.F)           { fuzzMessage(f, "LabelChange") }

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // purgeStep bounds the offsets that a purge settles while it holds the state's lock.
@@ -59,6 +60,33 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 		log.RequestSync()
 	}
 	return done, err
+}
+
+// QueueContent previews Purge and the deletion of a queue. Like Purge, it lets the queue take the readable messages,
+// and every unsettled one is then a job that Purge settles. It does not wait for a backfill or a filter, because a
+// deletion must be possible while those fail. It reports what they have left instead.
+func (p *Core) QueueContent(ctx context.Context, name string) (c settingrules.QueueContent, err error) {
+	if err := p.partLog.Unavailable(); err != nil {
+		return c, err
+	}
+	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
+	q, err := p.openQueue(ctx, named(name), toCount).lock(p.openState)
+	if err != nil {
+		return c, err
+	}
+	defer q.state.unlock(q)
+	end := p.tracker.Stable().Offset
+	q.extend(end)
+	counts, withdrawn := q.machine.Counts(), q.reportedWithdrawals()
+	taken := max(q.machine.End(), p.partLog.Start())
+	return settingrules.QueueContent{
+		Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
+		Unexamined: end - min(end, taken), Unreached: q.unreachedJobs(),
+		Held: held.Messages, HeldMillis: uint64(held.Age.Milliseconds()),
+		Batches: q.flows.Batches.Callbacks(), PurgedBatches: q.flows.CountBeforePurge(end),
+		Cancelled: withdrawn.Cancelled, Purged: withdrawn.Purged, Replaced: withdrawn.Superseded,
+		Skipped: withdrawn.Skipped,
+	}, nil
 }
 
 // lockForPurge is lockBound that also refuses if a replay began after the index at which the purge was issued. Replayed

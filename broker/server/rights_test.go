@@ -103,6 +103,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpProducerList:         {key: "t", args: &txn.ListProducers{}},
 		protocol.OpRemovalPreview:       {key: "t", args: &settingrules.RemovalQuery{}},
 		protocol.OpCompactionExplain:    {key: "t", args: &settingrules.CompactionInquiry{}},
+		protocol.OpQueueContent: {key: "t", args: &settingrules.QueueContentQuery{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},
 		protocol.OpJobBranches:          {key: "t", args: &jobwire.Branches{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},

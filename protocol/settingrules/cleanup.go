@@ -2,8 +2,8 @@ package settingrules
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// This file defines the requests that tell an operator what a change of settings removes, and why a compaction
-// fails or skips messages. Neither changes anything.
+// This file defines the requests that tell an operator what an action removes, and why a compaction fails or skips
+// messages. None changes anything.
 
 // RemovalQuery asks what the limits of retention and of the archive remove from a partition once some settings have changed.
 //
@@ -24,6 +24,37 @@ type Removal struct {
 	Archives        bool `wire:"flag"` // what leaves the log enters the archive
 	Held            bool `wire:"flag"` // a queue, a transaction or delayed messages may keep some of the messages
 	Gaps            bool `wire:"flag"` // the numbers of messages include offsets that compaction may have removed
+}
+
+// QueueContentQuery asks what a purge or the deletion of a queue removes from a partition.
+//
+//wire:message label=QUEUE_CONTENT
+type QueueContentQuery struct {
+	Partition uint32
+	Name      string
+}
+
+// QueueContent is the unfinished work of a queue in a partition, and the outcomes that its counts do not tell apart.
+//
+//wire:message label=QUEUE_CONTENT reply
+type QueueContent struct {
+	Ready    uint64
+	Leased   uint64
+	Retrying uint64
+
+	Unexamined uint64 // messages that it has not taken yet; the jobs among them are removed too
+	Unreached  uint64 // of those, at most this many were unfinished jobs before a rewind
+
+	Held       uint64 // jobs in and behind open transactions, which a purge keeps
+	HeldMillis uint64 // the age of the oldest of those transactions
+
+	Batches       uint64 // that wait for parts
+	PurgedBatches uint64 // of those, the ones that a purge cancels
+
+	Cancelled uint64 // of the count expired
+	Purged    uint64 // of the count expired
+	Replaced  uint64 // of the count expired
+	Skipped   uint64 // of the messages that are only in the count accepted
 }
 
 // CompactionInquiry asks about the key compaction of a partition.

@@ -82,6 +82,72 @@ func (m *Removal) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
+func (m *QueueContentQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *QueueContentQuery) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("QUEUE_CONTENT")
+}
+
+func (m *QueueContentQuery) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = protocol.AppendStr(dst, m.Name)
+	return dst
+}
+
+func (m *QueueContentQuery) decode(r *protocol.Fields) {
+	*m = QueueContentQuery{}
+	m.Partition = r.U32()
+	m.Name = r.Str()
+}
+
+// AppendTo appends the message to dst.
+func (m *QueueContent) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *QueueContent) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("QUEUE_CONTENT reply")
+}
+
+func (m *QueueContent) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.Ready)
+	dst = binary.BigEndian.AppendUint64(dst, m.Leased)
+	dst = binary.BigEndian.AppendUint64(dst, m.Retrying)
+	dst = binary.BigEndian.AppendUint64(dst, m.Unexamined)
+	dst = binary.BigEndian.AppendUint64(dst, m.Unreached)
+	dst = binary.BigEndian.AppendUint64(dst, m.Held)
+	dst = binary.BigEndian.AppendUint64(dst, m.HeldMillis)
+	dst = binary.BigEndian.AppendUint64(dst, m.Batches)
+	dst = binary.BigEndian.AppendUint64(dst, m.PurgedBatches)
+	dst = binary.BigEndian.AppendUint64(dst, m.Cancelled)
+	dst = binary.BigEndian.AppendUint64(dst, m.Purged)
+	dst = binary.BigEndian.AppendUint64(dst, m.Replaced)
+	dst = binary.BigEndian.AppendUint64(dst, m.Skipped)
+	return dst
+}
+
+func (m *QueueContent) decode(r *protocol.Fields) {
+	*m = QueueContent{}
+	m.Ready = r.U64()
+	m.Leased = r.U64()
+	m.Retrying = r.U64()
+	m.Unexamined = r.U64()
+	m.Unreached = r.U64()
+	m.Held = r.U64()
+	m.HeldMillis = r.U64()
+	m.Batches = r.U64()
+	m.PurgedBatches = r.U64()
+	m.Cancelled = r.U64()
+	m.Purged = r.U64()
+	m.Replaced = r.U64()
+	m.Skipped = r.U64()
+}
+
+// AppendTo appends the message to dst.
 func (m *CompactionInquiry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.

@@ -32,6 +32,9 @@ func TestAPurgeCancelsNestedBatches(t *testing.T) {
 			a.endOne(parts, i, "ack", batchOf(twoParts))
 		}
 		a.next(strings.TrimSpace(strings.Repeat("a b ", inner)))
+		a.ok("GET"+q+"/deletion").has("leased", "600").has("batches", "301")
+		a.ok("POST"+q+"/purge?preview=true").has("purged", "600").has("removal.batches", "301").
+			has("removal.warnings.*", "301 batches are cancelled, so their callbacks do not run.")
 		a.ok("POST"+q+"/purge").has("purged", "600")
 		a.next("")
 		a.ok("GET"+q+"/job?offset=0&follow=true").has("state", "cancelled")

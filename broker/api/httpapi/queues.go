@@ -278,6 +278,10 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 	return q, err
 }
 
+func previewQueueDeletion(a admin, in *queuePath) (manage.Discard, error) {
+	return manage.PreviewQueueDeletion(a.ctx, a.Client, in.Topic, in.Queue)
+}
+
 func deleteQueue(a admin, in *queuePath) (noContent, error) {
 	return noContent{}, a.DeleteSubscription(a.ctx, in.Topic, in.Queue)
 }

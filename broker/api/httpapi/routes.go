@@ -99,7 +99,7 @@ func routes() []*route {
 			newRoute("PATCH "+queue, "alterQueue", onQueue(protocol.OpSubscriptionCreate, protocol.RightCreate), "Change a queue's settings", withClient(alterQueue)),
 			newRoute("POST "+queue+"/pause", "pauseQueue", onQueue(protocol.OpSubscriptionPause, protocol.RightCreate), "Pause a queue\nNo message is leased until it is resumed. Existing leases can still be settled.", withClient(pauseQueue)),
 			newRoute("POST "+queue+"/resume", "resumeQueue", onQueue(protocol.OpSubscriptionResume, protocol.RightCreate), "Resume a paused queue", withClient(resumeQueue)),
-			newRoute("POST "+queue+"/purge", "purgeQueue", onQueue(protocol.OpSubscriptionPurge, protocol.RightDelete), "Discard a queue's unsettled messages\nThey count as expired, and their receipts fail with LEASE_LOST. "+
+			newRoute("POST "+queue+"/purge", "purgeQueue", onQueue(protocol.OpSubscriptionPurge, protocol.RightDelete), "Discard a queue's unsettled messages\nThey count as purged, and their receipts fail with LEASE_LOST. "+
 				"They stay in the topic and in other queues. Delayed messages that are not due yet are kept.", withClient(purgeQueue)),
 			newRoute("POST "+queue+"/rewind", "rewindQueue", onQueue(protocol.OpSubscriptionRewind, protocol.RightDelete), "Deliver a queue's earlier messages again\nThe queue's present filter applies. "+
 				"In each partition, the replay begins when the running jobs have ended.", withClient(rewindQueue)),
@@ -107,6 +107,9 @@ func routes() []*route {
 				"A rewind that waits is cancelled, and finished jobs that wait for their replay leave the queue. Leased, unfinished and new jobs stay. It is safe to repeat.", withClient(withdrawRewind)),
 			newRoute("POST "+queue+"/filter-backlog", "filterBacklog", onQueue(protocol.OpBacklogFilter, protocol.RightDelete), "Apply a queue's filter to its waiting jobs\n"+
 				"Ready and retrying jobs that do not match end as filtered. Leased jobs stay with their workers. It is safe to repeat.", withClient(filterBacklog)),
+			newRoute("GET "+queue+"/deletion", "previewQueueDeletion",
+				onQueue(protocol.OpQueueContent, protocol.RightDescribe), "Show what deleting a queue would remove",
+				withClient(previewQueueDeletion)),
 			newRoute("DELETE "+queue, "deleteQueue", onQueue(protocol.OpSubscriptionDelete, protocol.RightDelete), "Delete a queue\nIts messages stay in the topic.", withClient(deleteQueue))),
 		tagged("topics",
 			newRoute("GET /v1/topics", "listTopics", onSomeTopic(protocol.OpTopicList), "List topics", withClient(listTopics)),

@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
@@ -16,17 +17,46 @@ const reasonPurged = jobwire.ReasonCancelled + " by a purge"
 // CancelBeforePurge cancels the batches that wait for unsettled jobs below end. It does a limited amount, and returns the
 // offset below which the jobs can be purged.
 func (q *Queue) CancelBeforePurge(end uint64) (safeEnd uint64) {
-	jobs, cancelled := q.owner.Machine(), 0
-	for part, b := range q.Batches.Waiting(jobs.Floor(), end, jobs) {
+	cancelled := 0
+	for part, b := range q.awaiting(end) {
 		if cancelled >= batchesPerStep {
 			return part
 		}
-		for ; b != nil && b.Stage.OwesCallback(); b = b.Outer() {
-			q.owner.LogCancellation(b.Layout, reasonPurged)
+		for waiting := range owingCallbacks(b) {
+			q.owner.LogCancellation(waiting.Layout, reasonPurged)
 			cancelled++
 		}
 	}
 	return end
+}
+
+// CountBeforePurge counts the batches that CancelBeforePurge cancels on its way to end.
+func (q *Queue) CountBeforePurge(end uint64) uint64 {
+	cancelled := map[*batches.Batch]bool{}
+	for _, b := range q.awaiting(end) {
+		for waiting := range owingCallbacks(b) {
+			if cancelled[waiting] {
+				break
+			}
+			cancelled[waiting] = true
+		}
+	}
+	return uint64(len(cancelled))
+}
+
+// awaiting yields the batches that wait for unsettled jobs below end, each with the first of those jobs.
+func (q *Queue) awaiting(end uint64) iter.Seq2[uint64, *batches.Batch] {
+	jobs := q.owner.Machine()
+	return q.Batches.Waiting(jobs.Floor(), end, jobs)
+}
+
+// owingCallbacks yields b and the batches around it, as long as they owe a callback.
+func owingCallbacks(b *batches.Batch) iter.Seq[*batches.Batch] {
+	return func(yield func(*batches.Batch) bool) {
+		for b != nil && b.Stage.OwesCallback() && yield(b) {
+			b = b.Outer()
+		}
+	}
 }
 
 // CancelBeforeDiscard cancels the batches that wait for single jobs which are about to be purged. That must end no other

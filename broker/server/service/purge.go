@@ -6,12 +6,25 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 var _ = serve(protocol.OpSubscriptionPurge, func(c *call, m *protocol.SubscriptionPurge) (Reply, error) {
 	return c.endJobs(m, func(p *partition.Core) (partition.Purged, error) {
 		return p.Purge(c.ctx, m.Name, c.flags&protocol.PurgeDelayed != 0)
 	})
+})
+
+var _ = serve(protocol.OpQueueContent, func(c *call, m *settingrules.QueueContentQuery) (Reply, error) {
+	if err := protocol.ValidGroup(m.Name); err != nil {
+		return nil, err
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	content, err := p.QueueContent(c.ctx, m.Name)
+	return &content, err
 })
 
 var _ = serve(protocol.OpBacklogFilter, func(c *call, m *protocol.SubscriptionPurge) (Reply, error) {

@@ -1,7 +1,6 @@
 package queues
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -13,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -313,12 +311,12 @@ var Rm = cli.Command{
 	Setup:    withConsent("removed", protocol.OpSubscriptionDelete, removeSubscription),
 }
 
-// discardFunc asks for consent, and discards messages of the queue that info describes.
-type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error
+// discardFunc asks for consent, and discards messages of the queue that c.Args name.
+type discardFunc func(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error
 
 // withConsent returns the Setup of a command that discards a queue's messages with the request op, after confirmation.
-// It adds --yes and --dry-run, whose help uses the word done, and passes the queue's contents to discard. The request
-// is tied to the queue as it is before the prompt, so that one which is recreated meanwhile is not affected.
+// It adds --yes and --dry-run, whose help uses the word done. The request is tied to the queue as it is before the
+// prompt, so that one which is recreated meanwhile is not affected.
 func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*flag.FlagSet) cli.RunFunc {
 	return func(fs *flag.FlagSet) cli.RunFunc {
 		agree := verb.ConsentFlags(fs, done)
@@ -329,11 +327,7 @@ func withConsent(done string, op protocol.Opcode, discard discardFunc) func(*fla
 				if err != nil {
 					return err
 				}
-				info, err := contentOf(ctx, cl, topic, name)
-				if err != nil {
-					return verb.AdviseSubscription(topic, name, err)
-				}
-				return discard(ctx, c, cl, agree, info)
+				return discard(ctx, c, cl, agree)
 			})
 		}
 	}
@@ -347,68 +341,40 @@ type unsubscription struct {
 	Consumers    uint32 `json:"consumers"`
 	DryRun       bool   `json:"dry_run"`
 	Unexamined   uint64 `json:"unexamined,omitzero"`
+	Batches      uint64 `json:"batches,omitzero"`
+	Uncounted    int    `json:"uncounted_partitions,omitzero"`
 }
 
-// queueContent is a queue with the jobs that wait behind open transactions, or for its filter.
-type queueContent struct {
-	protocol.SubscriptionInfo
-	held       activity.Held
-	unexamined uint64
+// withWarnings puts each warning on a line of its own after text.
+func withWarnings(text string, warnings []string) string {
+	return strings.Join(append([]string{text}, warnings...), "\n")
 }
 
-// filterWarning names the messages that the counts leave out, although a purge or deletion affects them.
-func (q *queueContent) filterWarning() string {
-	if q.unexamined == 0 {
-		return ""
-	}
-	return fmt.Sprintf("\nThe filter has %s left to examine. The matches among them are discarded too.", cli.Plural(int(q.unexamined), "message"))
-}
-
-func (q *queueContent) unsettled() uint64 {
-	return q.Counts.Ready + q.Counts.Leased + q.Counts.Retrying + q.held.Messages
-}
-
-// contentOf describes a queue for a prompt, including two kinds of messages that its counts leave out: those behind
-// open transactions, and those that its filter has not examined. Both can become ready at any time, so they are
-// requested before the final counts, which makes sure that none is missed.
-func contentOf(ctx context.Context, cl *client.Client, topic, name string) (queueContent, error) {
-	held, heldErr := manage.HeldByTransactions(ctx, raw.Of(cl), topic, name)
-	info, err := cl.DescribeSubscription(ctx, topic, name)
-	if err = cmp.Or(err, heldErr); err != nil || info.Spec.Match == "" {
-		return queueContent{info, held, 0}, err
-	}
-	figures, figuresErr := askActivity(ctx, cl, topic, name)
-	info, err = cl.DescribeSubscription(ctx, topic, name) // again, for the matches that were found meanwhile
-	return queueContent{info, held, figures.Unexamined}, cmp.Or(err, figuresErr)
-}
-
-// removeSubscription deletes a queue after confirmation, and prints how many unsettled messages it had. info is what
-// the queue contains, for the prompt.
-func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
+// removeSubscription deletes a queue after confirmation, and prints how many unsettled messages it had.
+func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	topic, name := c.Args[0], c.Args[1]
-	gone := unsubscription{topic, name, info.unsettled(), info.Consumers, agree.Dry, info.unexamined}
-	note := ""
-	if info.held.Messages > 0 {
-		note = fmt.Sprintf(" Of those messages, %s.", info.held)
+	d, err := manage.PreviewQueueDeletion(ctx, cl, topic, name)
+	if err != nil {
+		return verb.AdviseSubscription(topic, name, err)
 	}
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",
-		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer"))+note+info.filterWarning())
+	ok, err := agree.Ask(c, name, withWarnings(d.Summary, d.Warnings))
 	if err != nil {
 		return err
 	}
 	if ok {
 		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
-		if now, err := contentOf(ctx, cl, topic, name); err == nil {
-			info = now
-			gone.Unsettled, gone.Consumers, gone.Unexamined = now.unsettled(), now.Consumers, now.unexamined
+		if now, err := manage.PreviewQueueDeletion(ctx, cl, topic, name); err == nil {
+			d = now
 		}
 		// A queue that is already gone is the wanted result.
 		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
 			return err
 		}
 	}
+	gone := unsubscription{topic, name, d.Jobs() + d.Held, d.Consumers, agree.Dry, d.Unexamined, d.Batches, d.Uncounted}
 	return c.Object(gone, func(w io.Writer) {
-		fmt.Fprintf(w, "%s %s of %s: %s forgotten%s\n", agree.Verb("removed", "would remove"), name, topic,
-			cli.Plural(int(gone.Unsettled), "unsettled message"), info.filterWarning())
+		result := fmt.Sprintf("%s %s of %s: %s forgotten",
+			agree.Verb("removed", "would remove"), name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"))
+		fmt.Fprintln(w, withWarnings(result, d.Warnings))
 	})
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -35,34 +37,38 @@ type purgeFacts struct {
 	DryRun       bool   `json:"dry_run"`
 	Held         uint64 `json:"behind_transaction,omitzero"`
 	Unexamined   uint64 `json:"unexamined,omitzero"`
+	Batches      uint64 `json:"batches,omitzero"`              // only in a dry run
+	Uncounted    int    `json:"uncounted_partitions,omitzero"` // only in a dry run
 }
 
-// purge discards a queue's unsettled messages after confirmation. info is what the queue contains, for the prompt and
-// for a dry run.
-func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, info queueContent) error {
+// purge discards a queue's unsettled messages after confirmation.
+func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	topic, name := c.Args[0], c.Args[1]
-	n := info.Counts
-	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry, info.held.Messages, info.unexamined}
-	kept := ""
-	if info.held.Messages > 0 {
-		kept = fmt.Sprintf("\nNot purged: %s.", info.held)
+	preview, err := manage.PreviewPurge(ctx, cl, topic, name)
+	if err != nil {
+		return verb.AdviseSubscription(topic, name, err)
 	}
-	warning := info.filterWarning()
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying).",
-		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying)+warning+kept)
+	ok, err := agree.Ask(c, name, withWarnings(preview.Summary, preview.Warnings))
 	if err != nil {
 		return err
 	}
+	facts := purgeFacts{topic, name, preview.Jobs(), agree.Dry, preview.Held,
+		preview.Unexamined, preview.Batches, preview.Uncounted}
+	warnings := preview.Warnings
 	if ok {
-		if facts.Purged, err = cl.PurgeSubscription(ctx, topic, name); err != nil {
+		purged, err := cl.PurgeSubscription(ctx, topic, name)
+		if err != nil {
 			return err
 		}
-		facts.Unexamined = 0 // a purge examines them first
+		held, _ := manage.HeldByTransactions(ctx, raw.Of(cl), topic, name) // an error would hide the purge
+		facts, warnings = purgeFacts{Topic: topic, Subscription: name, Purged: purged, Held: held.Messages}, nil
+		if held.Messages > 0 {
+			warnings = append(warnings, manage.NotPurged(held))
+		}
 	}
 	return c.Object(facts, func(w io.Writer) {
-		fmt.Fprintf(w, "%s %s from %s of %s%s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic, kept)
-		if agree.Dry && warning != "" {
-			fmt.Fprintln(w, warning)
-		}
+		result := fmt.Sprintf("%s %s from %s of %s",
+			agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic)
+		fmt.Fprintln(w, withWarnings(result, warnings))
 	})
 }

@@ -328,16 +328,20 @@ func filterText(filter string) string {
 // examines them, so it is described again, and the user is told if the counts are still incomplete.
 func printCreated(ctx context.Context, c *cli.Call, cl *client.Client, info protocol.SubscriptionInfo) error {
 	topic := c.Args[0]
-	content := queueContent{SubscriptionInfo: info}
+	var unexamined uint64
+	// The queue was created in any case, so errors are left out.
 	if info.Spec.Match != "" {
-		if now, err := contentOf(ctx, cl, topic, info.Spec.Name); err == nil { // the queue was created in any case
-			content = now
+		if figures, err := askActivity(ctx, cl, topic, info.Spec.Name); err == nil {
+			unexamined = figures.Unexamined
+		}
+		if now, err := cl.DescribeSubscription(ctx, topic, info.Spec.Name); err == nil {
+			info = now
 		}
 	}
-	if err := printSubscription(c, topic, content.SubscriptionInfo, nil); err != nil {
+	if err := printSubscription(c, topic, info, nil); err != nil {
 		return err
 	}
-	if content.unexamined > 0 {
+	if unexamined > 0 {
 		c.Notice("these counts may be incomplete, because the filter is still examining messages; see: millrace queues show %s %s", topic, display.ShellWord(info.Spec.Name))
 	}
 	return nil

@@ -1,6 +1,6 @@
 // What several pages know about a queue and its jobs.
 import { path, withQuery } from './api.js';
-import { link } from './dom.js';
+import { link, note } from './dom.js';
 import { addressText } from './message.js';
 
 export const unsettled = ({ counts, behind_transaction: held = 0 }) => counts.ready + counts.leased + counts.retrying + held;
@@ -27,8 +27,8 @@ export const jobHref = (job, query) => withQuery('/job', { queue: job.queue, add
 
 export const jobLink = job => link(jobHref(job), addressText(jobName(job)));
 
-// filterWarning is for actions that discard a backlog, whose counts leave out what a filter has not examined.
-export const filterWarning = match => (match ? ' Matches that its filter has not examined yet are discarded too.' : '');
+// removalNotes shows the broker's preview of a purge or of a queue's deletion. kept says what the action leaves alone.
+export const removalNotes = ({ summary, warnings }, kept) => [`${summary} ${kept}`, ...warnings].map(text => note(text, 'warn'));
 
 // onlyExpired removes from the count expired the jobs that the queue's activity knows as cancelled, purged or replaced.
 export const onlyExpired = (expired, { cancelled = 0, purged = 0, superseded = 0 } = {}) =>

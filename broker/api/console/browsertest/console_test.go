@@ -245,7 +245,7 @@ func queue(t *testing.T, b *browser, server *broker) {
 	b.click("dialog button", "Save")
 	b.see("tr", "max_attempts9")
 	b.click("main button", "Delete")
-	b.see("dialog p", "backlog of 44 messages")
+	b.see("dialog p", "with 44 unsettled messages")
 	b.click("dialog button", "Delete")
 	b.see("main", "There are no queues.")
 	_, err := server.DescribeSubscription(t.Context(), "emails", "mailer")

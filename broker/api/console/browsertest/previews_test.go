@@ -49,6 +49,9 @@ func TestAFailedPreviewChangesNothing(t *testing.T) {
 		b.click("dialog button", "Preview")
 		requireFailure()
 	}
+	b.click("main button", "Purge all")
+	b.see("#notices", "502")
+	require.JSONEq(t, "[0]", string(b.until(`[window.changes]`)))
 }
 
 func TestATrimWithinABatchRemovesWhatItPreviews(t *testing.T) {

@@ -335,6 +335,8 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.refused("GET /v1/topics?sort=colour", "")
 
 	binding := c.call(200, "GET /v1/binding?operation=purgeQueue&topic=t&name=q")["binding"].(string)
+	c.call(200, "GET"+queue+"/deletion")
+	c.call(200, "POST"+queue+"/purge?preview=true")
 	c.call(200, "POST"+queue+"/purge?binding="+binding)
 	c.call(200, "POST"+queue+"/redrive", `{"preview":true}`)
 	c.call(204, "POST"+queue+"/leave", `{"consumer":"worker-1"}`)

@@ -5,7 +5,7 @@ import { address, count, plural, relative, time } from '../format.js';
 import { headerField, keyColumn, searchContinues } from '../headers.js';
 import { content, errorText, outcomeCell, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
-import { filterWarning, stateTones } from '../queue.js';
+import { removalNotes, stateTones } from '../queue.js';
 import { resendButton } from '../resend.js';
 import { Selection } from '../selection.js';
 import { rewind, withdrawRewind } from './rewind.js';
@@ -46,12 +46,12 @@ async function act(view, target, selection, verb) {
 
 async function purgeAll(view, target) {
   const sendBound = await boundAt('purgeQueue', target);
-  const { name, counts, match, behind_transaction: held } = await view.get(target);
+  const { removal } = await sendBound('POST', `${target}/purge`, { preview: true });
+  const name = decodeURIComponent(target.split('/').at(-1));
   const result = await ask({
     title: `Purge ${name}`, confirm: 'Purge all', danger: true,
     body: [view.query.match && note('The search by header does not limit this.', 'warn'),
-      note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages.${filterWarning(match)} They stay in the topic and in other queues.`, 'warn'),
-      held > 0 && note(`It keeps ${plural(held, 'message')} behind an open transaction.`, 'warn'),
+      removalNotes(removal, 'The messages stay in the topic and in other queues, and delayed messages are kept.'),
       field("Type the queue's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? sendBound('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
   });

@@ -1,9 +1,9 @@
 // The list of queues, and one queue with its tabs.
 import { boundAt, getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, h, heading, link, muted, note, notify, stack, table, tabs } from '../dom.js';
+import { actions, ask, badge, button, card, field, h, heading, link, muted, notify, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
-import { filterWarning, holdsDeadLetters, onlyExpired, queueLink, unsettled } from '../queue.js';
+import { holdsDeadLetters, onlyExpired, queueLink, removalNotes, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { diagnosisBadge } from './diagnosis.js';
@@ -52,10 +52,10 @@ export const queuesPage = view =>
 
 async function deleteQueue(view, target) {
   const sendBound = await boundAt('deleteQueue', target);
-  const queue = await view.get(target);
+  const [queue, removal] = await Promise.all([view.get(target), view.get(`${target}/deletion`)]);
   const done = await ask({
     title: `Delete the queue ${queue.name}`, confirm: 'Delete', danger: true,
-    body: note(`This discards its backlog of ${plural(unsettled(queue), 'message')} and stops ${plural(queue.consumers, 'consumer')}.${filterWarning(queue.match)} The messages stay in the topic, so a worker that creates the queue again may receive all of them.`, 'warn'),
+    body: removalNotes(removal, 'The messages stay in the topic, so a worker that creates the queue again may receive all of them.'),
     submit: () => sendBound('DELETE', target),
   });
   if (!done) return;
