@@ -72,6 +72,7 @@ func (w *rewinds) unfinishedEnd() uint64 {
 
 // unreachedJobs counts the jobs that were waiting before a rewind, and that the queue has not taken again because its
 // filter is behind. It is an upper bound during the backfill, when every offset before the replayed range counts.
+// So it is only for previews. The queue's counts have these jobs among the unexamined messages.
 func (q *queueState) unreachedJobs() uint64 {
 	if !q.filter.Active() {
 		return 0

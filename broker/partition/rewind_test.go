@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -129,19 +130,18 @@ func TestFilteringTheBacklogFailsIfARewindOvertakesIt(t *testing.T) {
 	})
 }
 
-func TestCountsIncludeTheJobsThatAReplayHasNotReached(t *testing.T) {
+func TestOnlyPreviewsCountTheJobsThatAReplayHasNotReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := rewindPastFilter(t)
-		requireReady := func() {
-			info, _ := p.QueueInfo(1, map[uint64]int{})
-			require.EqualValues(t, 8, info.Counts.Ready)
-			require.Zero(t, info.Counts.Filtered())
-		}
-		requireReady()
+		info, _ := p.QueueInfo(1, map[uint64]int{})
+		require.Zero(t, info.Counts.Ready)
+		require.Zero(t, info.Counts.Filtered())
+		content, err := p.QueueContent(t.Context(), "q")
+		require.NoError(t, err)
+		require.Equal(t, settingrules.QueueContent{Unexamined: 8, Unreached: 8}, content)
 		completeBackfills(t, p)
 		second, err := p.Rewind(t.Context(), "q", protocol.Start, true, 0)
 		require.NoError(t, err)
 		require.EqualValues(t, 8, second.Waiting)
-		requireReady()
 	})
 }

@@ -13,13 +13,9 @@ import (
 
 // reportedCounts returns the queue's counts for users. The state machine settles filtered and skipped messages as if
 // they were acked, but no worker has handled them. Both stay in Accepted, because gateways add it to the queue's
-// start to find its end. The jobs that a filtered replay has yet to take again count as ready, because a change can
-// remove them.
+// start to find its end.
 func (q *queueState) reportedCounts() protocol.QueueCounts {
 	c := q.counts()
-	unreached := q.unreachedJobs()
-	c.Ready += unreached
-	c.Accepted += unreached
 	c.Acked -= min(c.Acked, q.reportedWithdrawals().Skipped+q.filter.Filtered())
 	return c
 }

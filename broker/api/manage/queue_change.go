@@ -44,6 +44,7 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 		return nil
 	}
 	after := settingrules.ApplyToQueue(before, change.Settings)
+	queue = withUnreachedJobs(ctx, cl, topic, *queue)
 	warn := func(jobs uint64, format string, args ...any) {
 		if jobs > 0 {
 			amount, which := display.Count(jobs, "unfinished job"), fmt.Sprintf(format, args...)
@@ -66,6 +67,27 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 		warn(unfinished(&queue.Counts), "the queue is deleted once it has had no consumer for %s", parse.FormatDuration(catalog.Millis(timeout)))
 	}
 	return warnings
+}
+
+// withUnreachedJobs returns a queue's description with an upper bound of its ready jobs. After a rewind, the counts of
+// a queue with a filter lack the waiting jobs until the replay has reached them, although a change can remove them.
+func withUnreachedJobs(ctx context.Context, cl *client.Client, topic string,
+	queue protocol.SubscriptionInfo) *protocol.SubscriptionInfo {
+	if queue.Spec.Match == "" {
+		return &queue
+	}
+	queue.Partitions = slices.Clone(queue.Partitions)
+	for i, content := range askContents(ctx, cl, topic, queue.Spec.Name, queue.Partitions) {
+		if content == nil {
+			continue
+		}
+		// The replay may have reached some since the description, so its ready jobs are read again.
+		counts := &queue.Partitions[i].Counts
+		ready := max(counts.Ready, content.Ready+content.Unreached)
+		queue.Counts.Ready += ready - counts.Ready
+		counts.Ready = ready
+	}
+	return &queue
 }
 
 func unfinished(c *protocol.QueueCounts) uint64 { return c.Ready + c.Leased + c.Retrying }

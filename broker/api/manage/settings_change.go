@@ -89,7 +89,7 @@ func (r *Removal) countExpiredJobs(ctx context.Context, cl *client.Client, info 
 			r.Uncounted = len(info.Partitions)
 			return
 		}
-		r.ExpiredJobs += unfinishedOlderThan(ctx, cl, info.Name, &queue, ttl)
+		r.ExpiredJobs += unfinishedOlderThan(ctx, cl, info.Name, withUnreachedJobs(ctx, cl, info.Name, queue), ttl)
 	}
 }
 
