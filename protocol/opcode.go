@@ -30,6 +30,7 @@ const (
 	OpRemovalPreview    Opcode = 0x1F
 	OpCompactionExplain Opcode = 0x26
 	OpQueueContent      Opcode = 0x27
+	OpLossPreview       Opcode = 0x28
 
 	OpSchemaPut    Opcode = 0x18
 	OpSchemaGet    Opcode = 0x19

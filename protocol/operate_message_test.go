@@ -131,6 +131,11 @@ func operateVectors() []vector {
 			Message: &settingrules.QueueContentQuery{Partition: 1, Name: "billing"}}},
 		{"queue-content-reply", "a purge cancels one batch", answer(OpQueueContent, 7,
 			&settingrules.QueueContent{Ready: 5, Leased: 2, Batches: 1, PurgedBatches: 1})},
+		{"loss-preview", "of a trim in partition 1", request{Opcode: OpLossPreview, Correlation: 7, Key: "orders",
+			Message: &settingrules.LossQuery{Partition: 1, Before: 40}}},
+		{"loss-preview-reply", "a queue and a group are behind", answer(OpLossPreview, 7, &settingrules.Losses{
+			Queues: []settingrules.Loss{{Name: "mailer", Count: 3}},
+			Groups: []settingrules.Loss{{Name: "billing", Count: 9, AtMost: true}}})},
 		{"compaction-explain", "after a compaction of partition 1", request{Opcode: OpCompactionExplain, Correlation: 7, Key: "orders", Message: &settingrules.CompactionInquiry{Partition: 1, Sealed: true}}},
 		{"compaction-explain-reply", "a queue holds the messages from offset 9 on", answer(OpCompactionExplain, 7,
 			&settingrules.CompactionExplanation{Holder: settingrules.HeldByQueue, Name: "billing", Offset: 9, HasWork: true})},

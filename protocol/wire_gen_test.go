@@ -193,6 +193,9 @@ func declaredMessages() map[string]message {
 		"SchemaListReply":       new(schemawire.ListReply),
 		"RemovalPreview":        new(settingrules.RemovalQuery),
 		"RemovalPreviewReply":   new(settingrules.Removal),
+		"LossQuery":             new(settingrules.LossQuery),
+		"Losses":                new(settingrules.Losses),
+		"Loss":                  new(settingrules.Loss),
 		"QueueContentQuery":     new(settingrules.QueueContentQuery),
 		"QueueContent":          new(settingrules.QueueContent),
 		"CompactionInquiry":     new(settingrules.CompactionInquiry),
@@ -396,6 +399,9 @@ func FuzzSchemaPutReply(f *testing.F)        { fuzzMessage(f, "SchemaPutReply") 
 func FuzzSchemaListReply(f *testing.F)       { fuzzMessage(f, "SchemaListReply") }
 func FuzzRemovalPreview(f *testing.F)        { fuzzMessage(f, "RemovalPreview") }
 func FuzzRemovalPreviewReply(f *testing.F)   { fuzzMessage(f, "RemovalPreviewReply") }
+func FuzzLossQuery(f *testing.F)             { fuzzMessage(f, "LossQuery") }
+func FuzzLosses(f *testing.F)                { fuzzMessage(f, "Losses") }
+func FuzzLoss(f *testing.F)                  { fuzzMessage(f, "Loss") }
 func FuzzQueueContentQuery(f *testing.F)     { fuzzMessage(f, "QueueContentQuery") }
 func FuzzQueueContent(f *testing.F)          { fuzzMessage(f, "QueueContent") }
 func FuzzCompactionInquiry(f *testing.F)     { fuzzMessage(f, "CompactionInquiry") }

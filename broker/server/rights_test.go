@@ -104,6 +104,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpRemovalPreview:       {key: "t", args: &settingrules.RemovalQuery{}},
 		protocol.OpCompactionExplain:    {key: "t", args: &settingrules.CompactionInquiry{}},
 		protocol.OpQueueContent: {key: "t", args: &settingrules.QueueContentQuery{Name: "g"}, also: group(protocol.RightDescribe)},
+		protocol.OpLossPreview: {key: "t", args: &settingrules.LossQuery{}},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},
 		protocol.OpJobBranches:          {key: "t", args: &jobwire.Branches{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},

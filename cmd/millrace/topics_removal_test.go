@@ -201,3 +201,24 @@ func TestAChangeThatRemovesNothingDoesNotAsk(t *testing.T) {
 		}
 	})
 }
+
+func TestPreviewsSayWhatQueuesAndGroupsLose(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "2")
+		must(t, b, "", "queues", "create", "t", "keeps")
+		must(t, b, "", "queues", "create", "t", "drops", "retain=no")
+		produceEach(t, b, "t", 0, 3)
+		produceEach(t, b, "t", 1, 2)
+		must(t, b, "", "consume", "t", "--queue", "drops", "-n", "1")
+		must(t, b, "", "groups", "seek", "g", "t", "--to", "1", "--yes")
+		b.Advance(2 * time.Hour)
+
+		const group = "warning: the group g loses at most 3 unread messages\n"
+		require.Contains(t, warningsOf(t, b, "topics trim t --to end --dry-run"),
+			"the queue keeps loses 5 unfinished jobs\nwarning: the queue drops loses 4 unfinished jobs\n"+group)
+		lowered := warningsOf(t, b, "topics set t retention=1h --dry-run")
+		require.Contains(t, lowered, "the queue drops loses at most 4 unfinished jobs\n"+group)
+		require.NotContains(t, lowered, "keeps")
+	})
+}

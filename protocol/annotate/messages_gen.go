@@ -1492,6 +1492,24 @@ var Messages = []MessageSpec{
 		{"archiveBytes", "u64", "", "", nil},
 		{"flags", "u8", "", "1: what leaves the log enters the archive; 2: a queue, a transaction or delayed messages may keep some of the messages; 4: the numbers of messages include offsets that compaction may have removed", nil},
 	}},
+	{"LossQuery", "asks what queues and groups lose in a partition by a trim, or by a change of the topic's settings", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"before", "u64", "", "the first offset that a trim keeps; ignored if there are settings", nil},
+		{"settings", "settings", "", "as in TOPIC_ALTER; none = a trim", nil},
+	}},
+	{"Losses", "lists the queues and groups that lose something, the largest loss first", []MessageField{
+		{"queues", "list", "", "their unfinished jobs", []MessageField{
+			{"loss", "loss", "", "", nil},
+		}},
+		{"groups", "list", "", "the messages after their committed offsets", []MessageField{
+			{"loss", "loss", "", "", nil},
+		}},
+	}},
+	{"Loss", "what a queue or a group loses", []MessageField{
+		{"name", "str", "", "empty = the sum of those that do not fit, or that the user may not describe", nil},
+		{"count", "u64", "", "", nil},
+		{"atMost", "u8", "bool", "the count is an upper bound", nil},
+	}},
 	{"QueueContentQuery", "asks what a purge or the deletion of a queue removes from a partition", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},

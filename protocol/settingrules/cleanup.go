@@ -1,6 +1,12 @@
 package settingrules
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // This file defines the requests that tell an operator what an action removes, and why a compaction fails or skips
 // messages. None changes anything.
@@ -24,6 +30,61 @@ type Removal struct {
 	Archives        bool `wire:"flag"` // what leaves the log enters the archive
 	Held            bool `wire:"flag"` // a queue, a transaction or delayed messages may keep some of the messages
 	Gaps            bool `wire:"flag"` // the numbers of messages include offsets that compaction may have removed
+}
+
+// LossQuery asks what queues and groups lose in a partition by a trim, or by a change of the topic's settings.
+//
+//wire:message label=LOSS_PREVIEW
+type LossQuery struct {
+	Partition uint32
+	Before    uint64                 // the first offset that a trim keeps; ignored if there are settings
+	Settings  protocol.TopicSettings // as in TOPIC_ALTER; none = a trim
+}
+
+// Losses lists the queues and groups that lose something, the largest loss first.
+//
+//wire:message label=LOSS_PREVIEW reply
+type Losses struct {
+	Queues []Loss `wire:"max=MaxLosses"` // their unfinished jobs
+	Groups []Loss `wire:"max=MaxLosses"` // the messages after their committed offsets
+}
+
+// MaxLosses is the most entries in each list of Losses.
+const MaxLosses = 64
+
+// Loss is what a queue or a group loses.
+//
+//wire:message label=loss
+type Loss struct {
+	Name   string // empty = the sum of those that do not fit, or that the user may not describe
+	Count  uint64
+	AtMost bool // the count is an upper bound
+}
+
+// FoldLosses adds up the losses by name, and returns at most limit entries, the largest first. Those without a name,
+// and those that do not fit, are summed in a last entry without a name.
+func FoldLosses(losses []Loss, limit int) []Loss {
+	sums := map[string]Loss{}
+	for _, l := range losses {
+		sums[l.Name] = l.plus(sums[l.Name])
+	}
+	others := sums[""]
+	delete(sums, "")
+	list := slices.SortedFunc(maps.Values(sums), func(a, b Loss) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Name, b.Name))
+	})
+	named := min(len(list), limit-1)
+	for _, l := range list[named:] {
+		others = others.plus(l)
+	}
+	if others.Count == 0 {
+		return list[:named]
+	}
+	return append(list[:named], others)
+}
+
+func (m Loss) plus(o Loss) Loss {
+	return Loss{Name: m.Name, Count: m.Count + o.Count, AtMost: m.AtMost || o.AtMost}
 }
 
 // QueueContentQuery asks what a purge or the deletion of a queue removes from a partition.

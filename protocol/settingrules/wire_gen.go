@@ -82,6 +82,114 @@ func (m *Removal) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
+func (m *LossQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *LossQuery) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("LOSS_PREVIEW")
+}
+
+func (m *LossQuery) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Before)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
+	for i := range m.Settings {
+		itemI := &m.Settings[i]
+		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.ID))
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Value)
+	}
+	return dst
+}
+
+func (m *LossQuery) decode(r *protocol.Fields) {
+	*m = LossQuery{}
+	m.Partition = r.U32()
+	m.Before = r.U64()
+	if n := r.Count(256, 10); n > cap(m.Settings) {
+		m.Settings = make([]protocol.Setting, n)
+	} else {
+		m.Settings = m.Settings[:n]
+	}
+	for i := range m.Settings {
+		itemI := &m.Settings[i]
+		itemI.ID = protocol.SettingID(r.U16())
+		itemI.Value = r.U64()
+	}
+}
+
+// AppendTo appends the message to dst.
+func (m *Losses) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Losses) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("LOSS_PREVIEW reply")
+}
+
+func (m *Losses) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Queues)))
+	for i := range m.Queues {
+		itemI := &m.Queues[i]
+		dst = itemI.appendTo(dst)
+	}
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Groups)))
+	for i := range m.Groups {
+		itemI := &m.Groups[i]
+		dst = itemI.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *Losses) decode(r *protocol.Fields) {
+	*m = Losses{}
+	if n := r.Count(MaxLosses, 11); n > cap(m.Queues) {
+		m.Queues = make([]Loss, n)
+	} else {
+		m.Queues = m.Queues[:n]
+	}
+	for i := range m.Queues {
+		itemI := &m.Queues[i]
+		itemI.decode(r)
+	}
+	if n := r.Count(MaxLosses, 11); n > cap(m.Groups) {
+		m.Groups = make([]Loss, n)
+	} else {
+		m.Groups = m.Groups[:n]
+	}
+	for i := range m.Groups {
+		itemI := &m.Groups[i]
+		itemI.decode(r)
+	}
+}
+
+// AppendTo appends the message to dst.
+func (m *Loss) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Loss) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("loss")
+}
+
+func (m *Loss) appendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(dst, m.Name)
+	dst = binary.BigEndian.AppendUint64(dst, m.Count)
+	dst = append(dst, bit.Of[uint8](m.AtMost))
+	return dst
+}
+
+func (m *Loss) decode(r *protocol.Fields) {
+	*m = Loss{}
+	m.Name = r.Str()
+	m.Count = r.U64()
+	m.AtMost = r.U8() != 0
+}
+
+// AppendTo appends the message to dst.
 func (m *QueueContentQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.

@@ -24,6 +24,8 @@ type removal struct {
 	ExpiredJobs     uint64   `json:"expired_jobs" doc:"At most this many unfinished jobs of all queues are older than the new ttl."`
 	Uncounted       int      `json:"uncounted_partitions" doc:"Partitions that the numbers lack, such as those without a leader."`
 	Warnings        []string `json:"warnings" doc:"The same in words."`
+
+	Losses manage.Losses `json:"losses,omitzero" doc:"What queues and groups lose with the messages that leave the log."`
 }
 
 // alterTopic changes a topic's settings. A lower retention removes messages, so it describes the topic first and
@@ -97,5 +99,6 @@ func removalOf(a admin, info *protocol.TopicInfo, changes protocol.TopicSettings
 		return nil
 	}
 	return &removal{Messages: r.Messages, Bytes: r.Bytes, Archived: r.Archives, ArchiveMessages: r.ArchiveMessages, ArchiveBytes: r.ArchiveBytes,
-		AtMost: r.AtMost(), Compacts: r.Compacts, ExpiredJobs: r.ExpiredJobs, Uncounted: r.Uncounted, Warnings: warnings}
+		AtMost: r.AtMost(), Compacts: r.Compacts, ExpiredJobs: r.ExpiredJobs, Uncounted: r.Uncounted, Warnings: warnings,
+		Losses: r.Losses}
 }

@@ -318,6 +318,9 @@ type cleanup struct {
 	Partitions []cleanedPartition `json:"partitions"`
 	Time       string             `json:"time,omitzero" doc:"Of a trim: the time that the position was understood as, in UTC. Absent if the position is no time."`
 
+	Losses   manage.Losses `json:"losses,omitzero" doc:"In the preview of a trim: what queues and groups lose."`
+	Warnings []string      `json:"warnings,omitzero" doc:"The losses in words."`
+
 	failed int // partitions in which a trim failed or a compaction could not do its work
 }
 
@@ -356,7 +359,10 @@ func trimTopic(a admin, in *trimInput) (cleanup, error) {
 	reasons := manage.FindTrimFailure(a.ctx, a.Client, in.Topic, to, items)
 	out, err := cleanupOf(items, err)
 	out.Time = manage.TimeOf(to)
-	if !in.Preview {
+	if in.Preview {
+		out.Losses = manage.PreviewTrimLosses(a.ctx, a.Client, in.Topic, items)
+		out.Warnings = out.Losses.Warnings()
+	} else {
 		out.failed = len(rpc.FailedItems(items))
 	}
 	for i, it := range items {

@@ -42,3 +42,16 @@ func TestARefusedTrimHasAReasonForEachPartition(t *testing.T) {
 		}
 	})
 }
+
+func TestATrimPreviewsTheJobsThatItRemoves(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		on[0].createQueue("t", "q", "")
+		for partition := range 3 {
+			on[0].ok(fmt.Sprint("POST /v1/topics/t/messages?partition=", partition), "job")
+		}
+		on[1].ok("POST /v1/topics/t/trim", `{"before":"end","preview":true}`).
+			has("losses.queues.*.name", "q").has("losses.queues.*.count", "3").
+			has("warnings.*", "the queue q loses 3 unfinished jobs")
+		on[2].ok("POST"+q+"/purge?preview=true").has("purged", "3").has("removal.warnings", "[]")
+	})
+}

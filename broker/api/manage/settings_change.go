@@ -39,6 +39,7 @@ type Removal struct {
 	Uncounted int  // partitions whose figures are missing
 
 	ExpiredJobs uint64 // at most this many unfinished jobs are older than a lower ttl
+	Losses      Losses // by the Messages that leave the log
 
 	topic  string
 	stored uint64 // the offsets that the topic has now
@@ -71,9 +72,14 @@ func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protoco
 			answers[i] = &answer
 		}
 	})
-	for _, answer := range answers {
+	var affected []settingrules.LossQuery
+	for i, answer := range answers {
 		total.add(answer)
+		if answer != nil && answer.Messages > 0 {
+			affected = append(affected, settingrules.LossQuery{Partition: uint32(i), Settings: changes})
+		}
 	}
+	total.Losses = askLosses(ctx, cl, info.Name, affected)
 	total.Uncounted = min(total.Uncounted, len(info.Partitions)) // both counts may have missed a partition
 	return total
 }
@@ -130,6 +136,7 @@ func (r *Removal) Warnings() (list []string) {
 			text += "; queues, transactions or delayed messages may hold some back"
 		}
 		list = append(list, text)
+		list = append(list, r.Losses.Warnings()...)
 	}
 	if r.ArchiveMessages > 0 {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))

@@ -13,46 +13,62 @@ import (
 // without changing anything. The log's limits count only if the change makes them stricter, since the rest would be
 // removed anyway. Held warns that something may keep some of those messages for longer.
 func (r *Service) PreviewChange(changes protocol.TopicSettings) (removal settingrules.Removal, err error) {
-	log, err := r.partLog.Ready()
+	e, err := r.excessAfter(changes)
 	if err != nil {
 		return removal, err
 	}
-	before := r.partLog.Topic.Settings().List()
-	after, err := catalog.SettingsOf(changes, before)
+	log, start := r.partLog.Storage, r.partLog.Start()
+	removal.ArchiveMessages = e.ArchiveOffsets
+	removal.ArchiveBytes = uint64(e.ArchiveBytes)
+	removal.Archives = e.settings.Archive
+	archiveHasGaps := log.Gaps() > log.History().Start() || r.tracker.InUse()
+	removal.Gaps = e.ArchiveOffsets > 0 && archiveHasGaps
+	if e.Start <= start {
+		return removal, nil
+	}
+	messages, exact, _ := r.reader.CountBetween(start, e.Start, countBudget) // after an error it is an upper bound
+	removal.Messages = messages
+	removal.Gaps = removal.Gaps || !exact
+	removal.Bytes = uint64(e.Bytes)
+	removal.Held, err = r.mayHoldBefore(e.Start, &e.settings, e.bySize < e.Start)
+	return removal, err
+}
+
+// excess is what exceeds the limits of some settings.
+type excess struct {
+	storage.Excess
+	settings catalog.Settings
+	bySize   uint64 // the offset before which messages exceed the size limit, so that no queue's retain keeps them
+}
+
+// excessAfter returns what exceeds the limits after a change of the topic's settings.
+func (r *Service) excessAfter(changes protocol.TopicSettings) (e excess, err error) {
+	log, err := r.partLog.Ready()
 	if err != nil {
-		return removal, err
+		return e, err
+	}
+	before := r.partLog.Topic.Settings().List()
+	if e.settings, err = catalog.SettingsOf(changes, before); err != nil {
+		return e, err
 	}
 	var age time.Duration
 	var size int64
 	if settingrules.StricterAfter(before, changes).Retention {
-		age, size = limits(&after)
+		age, size = limits(&e.settings)
 	}
-	start := r.partLog.Start()
-	excess, err := log.Excess(age, size, r.partLog.LogOptions(&after))
+	options := r.partLog.LogOptions(&e.settings)
+	if e.Excess, err = log.Excess(age, size, options); err != nil {
+		return e, r.partLog.At(err)
+	}
+	if size == 0 {
+		return e, nil
+	}
+	bySize, err := log.Excess(0, size, options)
 	if err != nil {
-		return removal, r.partLog.At(err)
+		return e, r.partLog.At(err)
 	}
-	removal.ArchiveMessages = excess.ArchiveOffsets
-	removal.ArchiveBytes = uint64(excess.ArchiveBytes)
-	removal.Archives = after.Archive
-	archiveHasGaps := log.Gaps() > log.History().Start() || r.tracker.InUse()
-	removal.Gaps = excess.ArchiveOffsets > 0 && archiveHasGaps
-	if excess.Start <= start {
-		return removal, nil
-	}
-	messages, exact, _ := r.reader.CountBetween(start, excess.Start, countBudget) // after an error it is an upper bound
-	removal.Messages = messages
-	removal.Gaps = removal.Gaps || !exact
-	removal.Bytes = uint64(excess.Bytes)
-	// No queue holds back what exceeds the size limit.
-	bySize := storage.Excess{}
-	if size != 0 {
-		if bySize, err = log.Excess(0, size, r.partLog.LogOptions(&after)); err != nil {
-			return removal, r.partLog.At(err)
-		}
-	}
-	removal.Held, err = r.mayHoldBefore(excess.Start, &after, bySize.Start < excess.Start)
-	return removal, err
+	e.bySize = bySize.Start
+	return e, nil
 }
 
 // mayHoldBefore reports, for a preview, whether retention under the settings s might be kept from removing all messages

@@ -77,6 +77,30 @@ var _ = serve(protocol.OpRemovalPreview, func(c *call, m *settingrules.RemovalQu
 	return &removal, err
 })
 
+var _ = serve(protocol.OpLossPreview, func(c *call, m *settingrules.LossQuery) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	var losses settingrules.Losses
+	if len(m.Settings) == 0 {
+		losses, err = p.Retention().LossesByTrim(m.Before)
+	} else {
+		losses, err = p.Retention().LossesByChange(m.Settings)
+	}
+	return &settingrules.Losses{Queues: c.shownLosses(losses.Queues), Groups: c.shownLosses(losses.Groups)}, err
+})
+
+// shownLosses shortens a list for a reply, and leaves out the names that the user may not describe.
+func (c *call) shownLosses(list []settingrules.Loss) []settingrules.Loss {
+	for i := range list {
+		if !c.may(protocol.RightDescribe, access.ResourceGroup, list[i].Name) {
+			list[i].Name = ""
+		}
+	}
+	return settingrules.FoldLosses(list, settingrules.MaxLosses)
+}
+
 // TOPIC_TRIM removes the segments before a position. With several partitions, a failure is reported in its item.
 var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply, error) {
 	preview, exact := c.flags&protocol.CleanupPreview != 0, c.flags&protocol.CleanupExact != 0

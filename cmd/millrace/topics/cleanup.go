@@ -112,7 +112,8 @@ var Trim = cli.Command{
 		"segments and all later ones is not freed.\n" +
 		"A partition that loses nothing is shown as unchanged. On a full disk, a trim that frees nothing fails.\n" +
 		"# Confirmation\n" +
-		"Asks for the topic's name on standard input, unless --yes is given. --dry-run shows what would be removed.\n" +
+		"Asks for the topic's name on standard input, unless --yes is given. --dry-run shows what would be removed. " +
+		"Warnings count the unfinished jobs that each queue loses, and the unread messages of each group.\n" +
 		"# JSON output\n" +
 		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first ` +
 		"offset left in the log or its archive.",
@@ -158,6 +159,8 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	if n := len(rpc.FailedItems(items)); n > 0 {
 		prompt += fmt.Sprintf(" It leaves out %s whose preview failed.", cli.Plural(n, "partition"))
 	}
+	losses := manage.PreviewTrimLosses(ctx, cl, c.Args[0], items)
+	warn(c, losses.Warnings())
 	ok, err := a.Ask(c, c.Args[0], prompt)
 	if err != nil {
 		return err

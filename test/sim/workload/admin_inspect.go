@@ -70,6 +70,7 @@ func inspections() []inspection {
 		{protocol.OpRemovalPreview, adminTopic, &settingrules.RemovalQuery{Settings: protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 1000}}}, new(settingrules.Removal)},
 		{protocol.OpCompactionExplain, adminTopic, new(settingrules.CompactionInquiry), new(settingrules.CompactionExplanation)},
 		{protocol.OpQueueContent, adminTopic, &settingrules.QueueContentQuery{Name: idleQueue}, new(settingrules.QueueContent)},
+		{protocol.OpLossPreview, adminTopic, &settingrules.LossQuery{Before: 10}, new(settingrules.Losses)},
 		{protocol.OpDrain, "", new(adminwire.Drain), new(adminwire.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
 		{protocol.OpHealth, "", new(adminwire.Health), new(adminwire.HealthReply)},

@@ -70,3 +70,6 @@ export const address = m => `${m.topic}/${m.partition}@${m.offset}`;
 // parseAddress splits topic/partition@offset or topic/partition#ticket for a link, or returns undefined.
 export const parseAddress = text =>
   /^(?<topic>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|#(?<ticket>\d+))$/.exec(text)?.groups;
+
+// sentence turns a warning of the broker into a sentence.
+export const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;

@@ -62,12 +62,16 @@ func TestATrimWithinABatchRemovesWhatItPreviews(t *testing.T) {
 		require.NoError(t, p.Async(client.Message{Topic: "t"}, nil))
 	}
 	require.NoError(t, p.Close(t.Context()))
+	queue := protocol.SubscriptionSpec{Name: "q", From: protocol.Start}
+	_, err = server.CreateSubscription(t.Context(), "t", queue, false)
+	require.NoError(t, err)
 	b := startBrowser(t, server.url())
 	b.open("/topics/t")
 	b.click("main button", "Trim")
 	b.enter("before", "3")
 	b.click("dialog button", "Preview")
 	b.see("dialog p", "This removes 3 messages")
+	b.see("dialog p", "The queue q loses 3 unfinished jobs.")
 	b.click("dialog button", "Trim")
 	b.see("#notices", "Removed 3 messages")
 }

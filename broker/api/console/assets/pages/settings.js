@@ -1,13 +1,12 @@
 // The settings of a topic or a queue.
 import { boundAt, send } from '../api.js';
 import { actions, ask, button, card, facts, field, mono, muted, note, notify, table } from '../dom.js';
+import { sentence } from '../format.js';
 
 const warningsOf = preview => [...(preview.removal?.warnings ?? []), preview.warning].filter(Boolean);
 
 // changeWarnings returns what a change of a topic or a queue would remove. If that is unknown, it fails, and so does the change.
 const changeWarnings = (target, settings) => send('PATCH', target, { settings, complete: false, preview: true }).then(warningsOf);
-
-const sentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 // settingsTable shows the settings of kind "topic" or "queue" of the object at target.
 export async function settingsTable(view, kind, target, denied) {

@@ -1,7 +1,7 @@
 // The list of topics, and one topic with its tabs.
 import { bound, path, send } from '../api.js';
 import { ask, badge, button, card, field, h, heading, link, note, notify, table, tabs, tiles } from '../dom.js';
-import { bytes, count, plural, relative, sum, timeHelp, understoodTime } from '../format.js';
+import { bytes, count, plural, relative, sentence, sum, timeHelp, understoodTime } from '../format.js';
 import { atLeast, atMost, omitted, outageOf, unreadable } from '../partial.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
@@ -65,7 +65,8 @@ async function trimTopic(view, name) {
   const done = await ask({
     title: `Trim ${name}`, confirm: 'Trim', danger: true,
     body: [plan.time && note(understoodTime(plan.time)),
-      note(`This removes ${summary(plan)}, including archived ones and any that queues and groups have not processed.`, 'warn'),
+      note(`This removes ${summary(plan)}, including archived ones.`, 'warn'),
+      plan.warnings?.map(text => note(sentence(text), 'warn')),
       omissions.map(text => note(text, 'warn')),
       table([['Partition', p => p.partition], ['New start', p => count(p.start), 'number'],
         ['Removed', p => atMost(p.at_most, count(p.messages_removed)), 'number']], previewed)],
