@@ -60,7 +60,7 @@ type QueueCounts struct {
 	Retrying uint64 // waiting for the next attempt, or to be dead-lettered
 	Acked    uint64
 	Dead     uint64
-	Expired  uint64 // removed by their time to live, by retention or by a purge before they were acked
+	Expired  uint64 // ended by their time to live or by retention; also cancelled, purged and replaced jobs
 }
 
 // Add adds o to the counts.

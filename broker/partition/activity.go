@@ -103,6 +103,7 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 	}
 	withdrawn := q.reportedWithdrawals()
 	r.Cancelled, r.Superseded, r.Purged = withdrawn.Cancelled, withdrawn.Superseded, withdrawn.Purged
+	r.Skipped = withdrawn.Skipped
 	r.Suspended = q.suspendedRules()
 	if q.rewinds.waits {
 		r.Rewinds = 1

@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // overtakenWriter calls meanwhile during its next barrier.

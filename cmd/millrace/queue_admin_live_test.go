@@ -201,6 +201,10 @@ func TestSubsPurgeAsksFirstAndAppearsInTraces(t *testing.T) {
 		require.Contains(t, got.stderr, "nothing was done")
 		require.Equal(t, "purged 2 messages from mailer of emails\n", must(t, b, "mailer\n", "subs", "purge", "emails", "mailer"))
 		require.Regexp(t, `EXPIRED .*mailer.*purged`, must(t, b, "", "trace", "emails/0@1"))
+		require.Contains(t, must(t, b, "", "subs", "show", "emails", "mailer", "-o", "json"), `"expired":0,"filtered":0,"purged":2,`)
+		for _, line := range []string{"subs show emails mailer -o csv", "subs ls emails -o csv"} {
+			require.Regexp(t, `,filtered,skipped,cancelled,purged,replaced\n.*,0,0,0,2,0\n`, must(t, b, "", strings.Fields(line)...))
+		}
 		require.Equal(t, 0.0, parsed(t, must(t, b, "", "subs", "purge", "emails", "mailer", "--yes", "-o", "json"))["purged"])
 	})
 }

@@ -37,9 +37,10 @@ type Figures struct {
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
 
-	Cancelled  uint64 `json:"cancelled" doc:"Of the jobs in the queue's count expired, those that were cancelled."`
-	Superseded uint64 `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
-	Purged     uint64 `json:"purged,omitzero" doc:"Of the same jobs, those that were purged."`
+	Cancelled  uint64 `json:"cancelled" doc:"Jobs that were cancelled, over the life of the queue."`
+	Superseded uint64 `json:"superseded" doc:"Jobs that a newer job of their key replaced."`
+	Purged     uint64 `json:"purged,omitzero" doc:"Jobs that were purged."`
+	Skipped    uint64 `json:"skipped,omitzero" doc:"Messages that did not become jobs for another reason than the filter."`
 
 	Demand *uint64 `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Absent unless all partitions were measured."`
 
@@ -65,9 +66,6 @@ type Figures struct {
 	Partitions int `json:"partitions"`
 	Measured   int `json:"partitions_measured" doc:"Those that the figures cover. The diagnosis says why others are missing."`
 }
-
-// Withdrawn returns how many jobs in the queue's count expired were really cancelled, replaced or purged.
-func (f *Figures) Withdrawn() uint64 { return f.Cancelled + f.Superseded + f.Purged }
 
 // Worker is the consumers of a queue that share a name.
 type Worker struct {
@@ -125,6 +123,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded, q.Purged = r.Cancelled, r.Superseded, r.Purged
+	q.Skipped = r.Skipped
 	q.Filtered, q.Unexamined = r.Filter.Filtered, r.Account.Counts[Unexamined]
 	q.KeptOut = q.Filtered
 	q.Demand = r.demand(c)

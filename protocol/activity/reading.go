@@ -91,6 +91,7 @@ type Reading struct {
 	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and quiet periods
 
 	Cancelled, Superseded, Purged uint64 `json:",omitzero"` // of the jobs that have ever counted as expired
+	Skipped                       uint64 `json:",omitzero"` // messages that did not become jobs, apart from filtered ones
 
 	Snoozed uint64 // of Retrying, those that have never failed
 	AtRate  int    // partitions in which the queue's rate is the limit
@@ -221,6 +222,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Snoozed, r.AtRate, r.Rate = r.Snoozed+o.Snoozed, r.AtRate+o.AtRate, max(r.Rate, o.Rate)
 	r.Cancelled, r.Superseded = r.Cancelled+o.Cancelled, r.Superseded+o.Superseded
 	r.Purged += o.Purged
+	r.Skipped += o.Skipped
 	r.BehindKeys, r.Returned = r.BehindKeys+o.BehindKeys, r.Returned+o.Returned
 	r.Failing, r.Busiest, r.Blocking = worse(r.Failing, o.Failing), worse(r.Busiest, o.Busiest), worse(r.Blocking, o.Blocking)
 	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured

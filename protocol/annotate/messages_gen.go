@@ -690,7 +690,7 @@ var Messages = []MessageSpec{
 		{"retrying", "u64", "", "waiting for the next attempt, or to be dead-lettered", nil},
 		{"acked", "u64", "", "", nil},
 		{"dead", "u64", "", "", nil},
-		{"expired", "u64", "", "removed by their time to live, by retention or by a purge before they were acked", nil},
+		{"expired", "u64", "", "ended by their time to live or by retention; also cancelled, purged and replaced jobs", nil},
 	}},
 	{"SubscriptionInfo", "describes a queue, with all of its settings", []MessageField{
 		{"generation", "u32", "", "never reused in its topic: a recreated queue has a new one", nil},

@@ -88,7 +88,7 @@ func TestJobActionsHoldAcrossNodesAndFailovers(t *testing.T) {
 		c.Nodes[0].Start()
 		c.Settle()
 		c.Await("dead letters", func() bool { return on[1].ok("GET"+q).get("counts.dead") == "12" })
-		on[2].ok("GET"+q).has("counts.ready", "6").has("counts.leased", "6").has("counts.retrying", "0").has("counts.acked", "6").has("counts.expired", "6")
+		on[2].ok("GET"+q).has("counts.ready", "6").has("counts.leased", "6").has("counts.retrying", "0").has("counts.acked", "6").has("counts.purged", "6")
 		letters := on[1].ok("GET /v1/topics/t/dead-letters")
 		require.ElementsMatch(t, append(inEach(4), inEach(5)...), strings.Fields(letters.get("dead_letters.*.origin")))
 		require.Equal(t, 6, strings.Count(letters.get("dead_letters.*.error"), "moved by an operator: timeout"))

@@ -124,9 +124,11 @@ func TestCountsSayWhatHappened(t *testing.T) {
 		a.ok(postMessages, "purged")
 		a.ok("POST" + q + "/purge")
 		for range 2 {
-			a.ok("GET"+q).has("counts.acked", "1").has("counts.filtered", "1")
+			a.ok("GET"+q).has("counts.acked", "1").has("counts.filtered", "0").has("counts.skipped", "1").
+				has("partitions.0.counts.expired", "0").has("partitions.0.counts.purged", "1")
+			a.ok("GET /v1/queues").has("queues.0.counts.expired", "0").has("queues.0.counts.purged", "1")
 			a.ok("GET"+q).has("counts.accepted", "3").has("partitions.0.end", "3") // gateways rely on their equality
-			a.ok("GET /v1/queues?activity=true").has("queues.0.counts.expired", "1").
+			a.ok("GET /v1/queues?activity=true").has("queues.0.counts.purged", "1").
 				has("queues.0.activity.purged", "1")
 			a.broker.Restart(true)
 			a = serve(t, a.broker)

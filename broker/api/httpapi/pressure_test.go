@@ -65,7 +65,7 @@ func TestPurgeSettlesAQueue(t *testing.T) {
 		a.fill("t", 3)
 		held := a.ok("POST" + q + "/receive").receipts()
 		a.ok("POST"+q+"/purge").has("purged", "3")
-		a.ok("GET"+q).has("counts.expired", "3")
+		a.ok("GET"+q).has("counts.expired", "0").has("counts.purged", "3")
 		require.Contains(t, a.do("POST"+q+"/ack", held).body, "LEASE_LOST")
 		require.Equal(t, []uint64{3, 0}, []uint64{a.stat("messages_purged"), a.stat("messages_expired")})
 		a.do("POST /v1/topics/t/queues/missing/purge").problem(404, "UNKNOWN_SUBSCRIPTION", "missing")

@@ -13,57 +13,44 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
-type queueCounts struct {
-	Accepted uint64 `json:"accepted" doc:"Messages since the queue's start; the sum of the other counts."`
-	Ready    uint64 `json:"ready"`
-	Leased   uint64 `json:"leased"`
-	Retrying uint64 `json:"retrying"`
-	Acked    uint64 `json:"acked" doc:"Jobs that a worker has finished."`
-	Dead     uint64 `json:"dead" doc:"Including dead letters that were redriven or dropped since."`
-	Expired  uint64 `json:"expired" doc:"Including cancelled, replaced and purged jobs, which the queue's activity counts separately."`
-	Filtered uint64 `json:"filtered" doc:"Messages that did not become jobs: those that the queue's filter kept out, and skipped ones, such as aborted messages and copies for another queue."`
-}
-
-func queueCountsOf(c protocol.QueueCounts) queueCounts {
-	return queueCounts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired, c.Filtered()}
-}
-
 type queue struct {
-	Topic      string            `json:"topic"`
-	Name       string            `json:"name"`
-	Kind       string            `json:"kind" enum:"group,subscriber"`
-	Created    instant           `json:"created"`
-	Consumers  uint32            `json:"consumers" doc:"Connected consumers, and receives that wait or whose messages are still leased."`
-	Paused     bool              `json:"paused"`
-	DeadLetter string            `json:"dead_letter" doc:"The dead-letter topic; - means none."`
-	Match      string            `json:"match,omitzero" doc:"The filter, if the queue has one."`
-	Counts     queueCounts       `json:"counts"`
-	Demand     *uint64           `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Only when one queue is shown, and absent unless all partitions were measured."`
-	Held       uint64            `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
-	Filtered   uint64            `json:"filtered,omitzero" doc:"In a list with activity=true: the messages that the queue's filter kept out."`
-	Settings   map[string]string `json:"settings"`
-	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
-	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
-	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, or a newer revision is in force."`
-	Kept       []string          `json:"kept,omitzero" doc:"After a creation or change: what the request did not name and is not at its default, as NAME=VALUE."`
+	Topic      string             `json:"topic"`
+	Name       string             `json:"name"`
+	Kind       string             `json:"kind" enum:"group,subscriber"`
+	Created    instant            `json:"created"`
+	Consumers  uint32             `json:"consumers" doc:"Connected consumers, and receives that wait or whose messages are still leased."`
+	Paused     bool               `json:"paused"`
+	DeadLetter string             `json:"dead_letter" doc:"The dead-letter topic; - means none."`
+	Match      string             `json:"match,omitzero" doc:"The filter, if the queue has one."`
+	Counts     manage.QueueCounts `json:"counts"`
+	Demand     *uint64            `json:"demand,omitzero" doc:"The jobs that are running or that more workers could start now: the number to scale workers by. Only when one queue is shown, and absent unless all partitions were measured."`
+	Held       uint64             `json:"behind_transaction,omitzero" doc:"Jobs in and behind open transactions, which the counts leave out. A list has it only with activity=true."`
+	Filtered   uint64             `json:"filtered,omitzero" doc:"In a list with activity=true: the messages that the queue's filter kept out."`
+	Settings   map[string]string  `json:"settings"`
+	Partitions []queuePartition   `json:"partitions,omitzero" doc:"Absent in lists."`
+	Activity   *activity.Figures  `json:"activity,omitzero" doc:"In a list with activity=true."`
+	Warning    string             `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded or is probably a mistake, or a newer revision is in force."`
+	Kept       []string           `json:"kept,omitzero" doc:"After a creation or change: what the request did not name and is not at its default, as NAME=VALUE."`
 	binaryName
 	omissions
 }
 
 type queuePartition struct {
-	Partition uint32      `json:"partition"`
-	Consumers uint32      `json:"consumers"`
-	Floor     uint64      `json:"floor" doc:"Every message before this offset is settled."`
-	End       uint64      `json:"end"`
-	Counts    queueCounts `json:"counts"`
+	Partition uint32             `json:"partition"`
+	Consumers uint32             `json:"consumers"`
+	Floor     uint64             `json:"floor" doc:"Every message before this offset is settled."`
+	End       uint64             `json:"end"`
+	Counts    manage.QueueCounts `json:"counts"`
 }
 
-func queueOf(topic string, info *protocol.SubscriptionInfo) queue {
+// queueOf converts a queue's description to JSON. figures is its activity, or nil.
+func (a admin) queueOf(topic string, info *protocol.SubscriptionInfo, figures *activity.Figures) queue {
+	counts, byPartition := manage.CountsOf(a.ctx, a.Client, topic, info, figures)
 	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
 		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
-		Counts: queueCountsOf(info.Counts), Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
-	for _, p := range info.Partitions {
-		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, queueCountsOf(p.Counts)})
+		Counts: counts, Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+	for i, p := range info.Partitions {
+		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, byPartition[i]})
 	}
 	return q
 }
@@ -89,19 +76,13 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with
 			if len(out.Queues) == int(limit) {
 				return false, nil
 			}
-			q := queueOf(topic, &reply.Items[i])
+			q, err := a.listedQueue(topic, &reply.Items[i], with)
+			if err != nil {
+				return true, err
+			}
 			// ListOpcode has just recorded this topic's unavailable partitions, as the last entry of Skipped.
 			if op == protocol.OpSubscriptionListPartial {
 				q.omit(a.available.Skipped[len(a.available.Skipped)-1:])
-			}
-			if with.Activity {
-				explained, err := getQueueActivity(a, &queuePath{topicPath{topic}, q.Name})
-				if err == nil {
-					q.Activity, q.Held, q.Filtered = &explained.Figures, explained.BehindTransaction, explained.Filtered
-				} else if !errors.Is(err, protocol.UnknownSubscription) {
-					// A queue that was deleted meanwhile is listed without its diagnosis.
-					return true, err
-				}
 			}
 			out.Queues, m.After = append(out.Queues, q), q.Name
 		}
@@ -109,6 +90,20 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with
 			return true, nil
 		}
 	}
+}
+
+// listedQueue converts a queue of a list, with its diagnosis if the request asks for it.
+func (a admin) listedQueue(topic string, info *protocol.SubscriptionInfo, with activityChoice) (queue, error) {
+	if !with.Activity {
+		return a.queueOf(topic, info, nil), nil
+	}
+	explained, err := getQueueActivity(a, &queuePath{topicPath{topic}, info.Spec.Name})
+	q := a.queueOf(topic, info, &explained.Figures)
+	if errors.Is(err, protocol.UnknownSubscription) { // it was deleted meanwhile, and is listed without its diagnosis
+		return q, nil
+	}
+	q.Activity, q.Held, q.Filtered = &explained.Figures, explained.BehindTransaction, explained.Filtered
+	return q, err
 }
 
 type listQueuesInput struct {
@@ -170,8 +165,9 @@ func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 
 // applied returns the response after a queue was created or changed, with warnings about settings that are probably
 // mistakes.
-func (in *queueSettings) applied(topic string, declared *protocol.SubscriptionSpec, info *protocol.SubscriptionInfo) queue {
-	q := queueOf(topic, info)
+func (in *queueSettings) applied(a admin, topic string, declared *protocol.SubscriptionSpec,
+	info *protocol.SubscriptionInfo) queue {
+	q := a.queueOf(topic, info, nil)
 	q.Kept = settingrules.KeptInQueue(topic, &info.Spec, declared)
 	q.warn(parse.RateWarning(string(in.Settings["rate"])))
 	// The command line takes this word for no topic. Here, that would discard the letters that released programs keep.
@@ -213,7 +209,7 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 		existed = err == nil
 	}
 	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
-	q := in.applied(in.Topic, &spec, &info)
+	q := in.applied(a, in.Topic, &spec, &info)
 	if err == nil && !existed {
 		q.warn(settingrules.FullWarning(a.ctx, a.Client, in.Topic, &spec))
 		q.warn(settingrules.UnfilteredWarning(a.ctx, a.Client, in.Topic, &spec))
@@ -231,9 +227,12 @@ type getQueueInput struct {
 func getQueue(a admin, in *getQueueInput) (queue, error) {
 	explained, explainErr := getQueueActivity(a, &in.queuePath) // first, because held jobs move to the counts
 	info, err := a.available.DescribeSubscription(a.ctx, a.Client, in.Topic, in.Queue)
-	q := queueOf(in.Topic, &info)
+	if err = cmp.Or(err, explainErr); err != nil {
+		return queue{}, err
+	}
+	q := a.queueOf(in.Topic, &info, &explained.Figures)
 	q.Held, q.Demand = explained.BehindTransaction, explained.Demand
-	return q, cmp.Or(err, explainErr)
+	return q, nil
 }
 
 type alterQueueInput struct {
@@ -259,7 +258,7 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 				return queue{}, err
 			}
 		}
-		unchanged := queueOf(in.Topic, &before)
+		unchanged := a.queueOf(in.Topic, &before, nil)
 		for _, text := range manage.PreviewQueueChange(a.ctx, a.Client, in.Topic, &before, &spec) {
 			unchanged.warn(text)
 		}
@@ -271,7 +270,7 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 		alter = a.DeclareSubscription
 	}
 	info, err := alter(a.ctx, in.Topic, spec)
-	q := in.applied(in.Topic, &spec, &info)
+	q := in.applied(a, in.Topic, &spec, &info)
 	if err == nil && before.Spec.Match != "" {
 		q.warn(settingrules.UnfilteredWarning(a.ctx, a.Client, in.Topic, &info.Spec))
 	}

@@ -33,8 +33,8 @@ class TopicInfo:
 class QueueInfo:
     """A queue's definition, the numbers of its jobs in each state, and its workers.
 
-    `acked`, `dead`, `expired` and `filtered` are totals over the queue's life. `dead` includes the jobs that were
-    redriven or dropped since. A preview of `redrive_queue` counts those that remain.
+    All numbers of jobs but `ready`, `leased` and `retrying` are totals over the queue's life. `dead` includes the jobs
+    that were redriven or dropped since. A preview of `redrive_queue` counts those that remain.
     """
 
     topic: str
@@ -52,7 +52,11 @@ class QueueInfo:
     expired: int
     workers: int
     diagnosis: str  # one sentence for people
-    filtered: int = 0  # messages that the filter kept out, were aborted, or are for another queue
+    filtered: int = 0  # messages that the filter kept out
+    cancelled: int = 0
+    purged: int = 0
+    replaced: int = 0  # by a newer job of their key
+    skipped: int = 0  # other messages that did not become jobs, such as aborted ones and those for another queue
 
 
 @dataclass(frozen=True)
@@ -131,6 +135,10 @@ def describe_queue(http: Transport, topic: str, queue: str) -> QueueInfo:
         workers=activity["worker_count"],
         diagnosis=activity["diagnosis"],
         filtered=counts.get("filtered", 0),
+        cancelled=counts.get("cancelled", 0),
+        purged=counts.get("purged", 0),
+        replaced=counts.get("replaced", 0),
+        skipped=counts.get("skipped", 0),
     )
 
 

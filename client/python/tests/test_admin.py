@@ -51,6 +51,12 @@ class Admin(unittest.TestCase):
         info = self.client.describe_queue(self.topic, "q")
         self.assertEqual((info.paused, info.leased, info.workers, info.created.tzinfo), (True, 1, 1, UTC))
 
+    def test_purged_jobs_have_their_own_count(self) -> None:
+        self.client.publish(self.topic, "unwanted")
+        self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/purge", {})
+        info = self.client.describe_queue(self.topic, "q")
+        self.assertEqual((info.expired, info.purged, info.cancelled), (0, 1, 0))
+
     def test_a_redrive_selects_letters(self) -> None:
         self.client.publish_many(self.topic, ["apple", "pear"])
         self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/dead", {"receipts": self.lease()})

@@ -34,8 +34,15 @@ export interface QueueInfo {
   /** All jobs that have ever died. A preview of `redriveQueue` counts those that were not redriven or dropped since. */
   dead: number;
   expired: number;
-  /** Messages that the filter kept out, were aborted, or are for another queue. */
+  /** Messages that the filter kept out. */
   filtered: number;
+  /** Absent while it is 0, like the next three. */
+  cancelled?: number;
+  purged?: number;
+  /** By a newer job of their key. */
+  replaced?: number;
+  /** Other messages that did not become jobs, such as aborted ones and those for another queue. */
+  skipped?: number;
   workers: number;
   /** One sentence for people. */
   diagnosis: string;
@@ -90,10 +97,14 @@ interface TopicJSON extends Declared {
   removal?: { warnings: string[] };
 }
 
+const RARE_COUNTS = ['cancelled', 'purged', 'replaced', 'skipped'] as const;
+type RareCount = (typeof RARE_COUNTS)[number];
+
 interface QueueJSON extends Pick<QueueInfo, 'paused' | 'match' | 'settings'> {
   created: string;
   dead_letter: string;
-  counts: Pick<QueueInfo, 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired'> & { filtered?: number };
+  counts: Pick<QueueInfo, 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired' | RareCount>
+    & { filtered?: number };
 }
 
 interface ScheduleJSON extends Pick<ScheduleInfo, 'topic' | 'name' | 'zone' | 'missed' | 'paused' | 'problem'> {
@@ -136,7 +147,7 @@ export async function describeQueue(http: Transport, topic: string, name: string
   const queue = await ask<QueueJSON>(http, { method: 'GET', path, signal });
   const activity = await ask<{ worker_count: number; diagnosis: string }>(http, { method: 'GET', path: `${path}/activity`, signal });
   const { ready, leased, retrying, acked, dead, expired, filtered = 0 } = queue.counts;
-  return {
+  const info: QueueInfo = {
     topic,
     name,
     created: new Date(queue.created),
@@ -148,6 +159,11 @@ export async function describeQueue(http: Transport, topic: string, name: string
     workers: activity.worker_count,
     diagnosis: activity.diagnosis,
   };
+  for (const outcome of RARE_COUNTS) {
+    const count = queue.counts[outcome];
+    if (count) info[outcome] = count;
+  }
+  return info;
 }
 
 export async function awaitNoLease(http: Transport, topic: string, queue: string, signal?: AbortSignal): Promise<void> {

@@ -41,6 +41,14 @@ await test('a signal ends the wait for a pause', async () => {
   assert.deepEqual([info.paused, info.leased, info.workers, info.created.getTime() > 0], [true, 1, 1, true]);
 });
 
+await test('purged jobs have their own count', async () => {
+  await client.ensureQueue('purging', 'q');
+  await client.publish('purging', 'unwanted');
+  await client.request('POST', '/v1/topics/purging/queues/q/purge', {});
+  const info = await client.describeQueue('purging', 'q');
+  assert.deepEqual([info.expired, info.purged, 'cancelled' in info], [0, 1, false]);
+});
+
 await test('a redrive selects letters', async () => {
   await client.ensureQueue('letters', 'q');
   await client.publishMany('letters', [{ value: 'apple' }, { value: 'pear' }]);

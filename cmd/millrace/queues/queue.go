@@ -31,7 +31,8 @@ var Ls = cli.Command{
 		"and retrying jobs. state is the kind of the diagnosis that queues show prints.\n" +
 		"# The queues of a topic\n" +
 		"With a topic, it also counts the jobs that have ended: each message that a queue accepted is ready, leased, " +
-		"retrying, acked, dead, expired or filtered. CSV then has neither state nor workers.",
+		"retrying, acked, dead, expired, filtered, cancelled, purged, replaced or skipped. " +
+		"CSV then has neither state nor workers.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues ls # the state and backlog of all queues\nmillrace queues ls emails # all counters of one topic's queues",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -47,7 +48,7 @@ var Ls = cli.Command{
 }
 
 // listSubscriptions prints all counters of the queues of the topic c.Args[0], followed by notes and by warnings about
-// partitions that the counts leave out. JSON has more columns than text, and CSV fewer; each row is cut to match.
+// partitions that the counts leave out. Text has the rarer counts only in its notes.
 func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	view, err := manage.AvailabilityOf(ctx, cl, c.Args[0])
 	if err != nil {
@@ -58,17 +59,23 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		columns = append(columns, "workers", "state")
 	}
 	if c.Output == cli.OutputJSON {
-		columns = append(columns, "behind_transaction", "match", "unexamined", "filtered")
+		columns = append(columns, "behind_transaction", "match", "unexamined")
+	}
+	common := len(columns) // each row is cut to these
+	if !isText(c) {
+		for _, rare := range rareCounts(new(manage.QueueCounts)) {
+			columns = append(columns, rare.name)
+		}
 	}
 	var notes listNotes
 	out := c.Rows(withoutKindInText(c, columns)...)
-	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, f *activity.Figures) {
-		n := s.Counts
-		if isText(c) { // a note has the others
-			n.Expired = onlyExpired(n.Expired, f)
-		}
+	err = notes.eachQueue(ctx, c, cl, view, c.Args[0], func(s *protocol.SubscriptionInfo, n *manage.QueueCounts, f *activity.Figures) {
 		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined, n.Filtered()}
+			f.WorkerCount, string(f.State), f.BehindTransaction, s.Spec.Match, f.Unexamined}
+		row = row[:common]
+		for _, rare := range rareCounts(n) {
+			row = append(row, rare.n)
+		}
 		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	})
 	if err != nil {
@@ -111,9 +118,10 @@ var Show = cli.Command{
 		"With -o json: " +
 		`{"accepted","ready","leased","retrying","acked","dead","expired","filtered","topic","subscription","kind","generation","created","consumers","paused","dead_letters","match","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
 		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and " +
-		"workers. accepted is always the sum of the seven others. Below floor everything is settled.",
+		"workers. The counts cancelled, purged, replaced and skipped follow filtered unless they are 0. " +
+		"accepted is always the sum of the other counts. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
-	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired + filtered`,
+	Examples: `millrace queues show emails mailer # with the numbers of its jobs in each state`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
@@ -129,7 +137,7 @@ var Show = cli.Command{
 				if err != nil {
 					return verb.AdviseSubscription(c.Args[0], c.Args[1], err)
 				}
-				if err := printSubscription(c, c.Args[0], info, explained, view.Unavailable(c.Args[0])...); err != nil {
+				if err := printSubscription(ctx, c, cl, info, explained, view.Unavailable(c.Args[0])...); err != nil {
 					return err
 				}
 				return warn(ctx, c, cl, view)
@@ -138,25 +146,9 @@ var Show = cli.Command{
 	},
 }
 
-// queueFacts is the JSON form of a queue's message counts.
-type queueFacts struct {
-	Accepted uint64 `json:"accepted"`
-	Ready    uint64 `json:"ready"`
-	Leased   uint64 `json:"leased"`
-	Retrying uint64 `json:"retrying"`
-	Acked    uint64 `json:"acked"`
-	Dead     uint64 `json:"dead"`
-	Expired  uint64 `json:"expired"`
-	Filtered uint64 `json:"filtered"`
-}
-
-func queueFactsOf(c protocol.QueueCounts) queueFacts {
-	return queueFacts{c.Accepted, c.Ready, c.Leased, c.Retrying, c.Acked, c.Dead, c.Expired, c.Filtered()}
-}
-
 // subscriptionFacts is the JSON form of a subscription. The names of the counts are stable.
 type subscriptionFacts struct {
-	queueFacts
+	manage.QueueCounts
 	Topic        string              `json:"topic"`
 	Subscription string              `json:"subscription"`
 	Kind         string              `json:"kind"`
@@ -179,33 +171,41 @@ type subscriptionPlace struct {
 	Start     uint64 `json:"start"`
 	Floor     uint64 `json:"floor"`
 	End       uint64 `json:"end"`
-	queueFacts
+	manage.QueueCounts
 }
 
-func subscriptionFactsOf(topic string, info protocol.SubscriptionInfo) subscriptionFacts {
-	f := subscriptionFacts{queueFacts: queueFactsOf(info.Counts), Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
+func subscriptionFactsOf(ctx context.Context, cl *client.Client, topic string, info protocol.SubscriptionInfo,
+	explained *activity.Queue) subscriptionFacts {
+	var figures *activity.Figures
+	if explained != nil {
+		figures = &explained.Figures
+	}
+	counts, byPartition := manage.CountsOf(ctx, cl, topic, &info, figures)
+	f := subscriptionFacts{QueueCounts: counts, Activity: explained, Topic: topic, Subscription: info.Spec.Name, Kind: info.Spec.Kind.String(),
 		Generation: info.Generation, Created: TimeText(info.Created), Consumers: info.Consumers, DeadLetters: jobs.LetterTopicOf(topic, &info.Spec),
 		Paused: info.Spec.Settings.Paused(), Match: info.Spec.Match, Settings: map[string]uint64{}, Partitions: []subscriptionPlace{}}
 	for i := range protocol.QueueSettings {
 		spec := &protocol.QueueSettings[i]
 		f.Settings[spec.Name] = info.Spec.Settings.Get(spec.ID)
 	}
-	for _, p := range info.Partitions {
-		f.Partitions = append(f.Partitions, subscriptionPlace{p.Partition, p.Consumers, p.Start, p.Floor, p.End, queueFactsOf(p.Counts)})
+	for i, p := range info.Partitions {
+		f.Partitions = append(f.Partitions, subscriptionPlace{p.Partition, p.Consumers, p.Start, p.Floor, p.End, byPartition[i]})
 	}
 	return f
 }
 
 // printSubscription prints a queue's counts, settings and partitions; CSV has only a row for each partition. explained
 // is the queue's diagnosis and recent activity, or nil. unavailable lists the partitions that the counts leave out.
-func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo, explained *activity.Queue, unavailable ...uint32) error {
-	facts := subscriptionFactsOf(topic, info)
-	facts.Activity, facts.Unavailable = explained, unavailable
+func printSubscription(ctx context.Context, c *cli.Call, cl *client.Client, info protocol.SubscriptionInfo,
+	explained *activity.Queue, unavailable ...uint32) error {
+	topic := c.Args[0]
+	facts := subscriptionFactsOf(ctx, cl, topic, info, explained)
+	facts.Unavailable = unavailable
 	if c.Output == cli.OutputCSV {
-		return placeRows(c, facts.Partitions, "expired")
+		return placeRows(c, facts.Partitions, func(int) bool { return true })
 	}
 	return c.Object(facts, func(w io.Writer) {
-		n := facts.queueFacts
+		n := &facts.QueueCounts
 		fmt.Fprintf(w, "%s of %s   queue, %s   created %s\n\n", facts.Subscription, topic, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
 		if facts.Paused {
 			fmt.Fprintf(w, "paused: no message is delivered until millrace queues resume %s %s\n\n", topic, display.ShellWord(facts.Subscription))
@@ -213,9 +213,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", manage.PartitionsInWords(unavailable))
 		}
-		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %s + %d dead + %s\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, ackedText(&n, explained), n.Dead,
-			expiredText(n.Expired, explained))
+		fmt.Fprintf(w, "%s\n\n", sumText(n))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -236,64 +234,69 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		fmt.Fprintf(w, "%s\n", settings)
 		// Print the partitions through a call that writes to w.
 		inner := &cli.Call{World: cli.World{Stdout: w}}
-		lastColumn := "expired"
-		if explained != nil && explained.Withdrawn() > 0 { // they are not known by partition
-			lastColumn = "expired_or_removed"
-		}
-		_ = placeRows(inner, facts.Partitions, lastColumn) // w keeps its error
+		occurs := func(rare int) bool { return rareCounts(n)[rare].n > 0 }
+		_ = placeRows(inner, facts.Partitions, occurs) // w keeps its error
 	})
 }
 
-// ackedText returns the acked messages for queues show, and the filtered and skipped ones if there are any. The count
-// filtered includes both, and only the queue's activity q tells them apart. q may be nil.
-func ackedText(n *queueFacts, q *activity.Queue) string {
-	filtered := n.Filtered
-	if q != nil {
-		filtered = min(filtered, q.Filtered)
-	}
-	text := fmt.Sprintf("%d acked", n.Acked)
-	if filtered > 0 {
-		text += fmt.Sprintf(" + %d filtered", filtered)
-	}
-	if skipped := n.Filtered - filtered; skipped > 0 {
-		text += fmt.Sprintf(" + %d skipped", skipped)
-	}
-	return text
+// rareCount is a count that text shows only if it is not zero.
+type rareCount struct {
+	name string
+	n    uint64
 }
 
-// expiredText returns the last terms of the sum in queues show. The count expired includes cancelled, purged and
-// replaced jobs, which only the queue's activity q tells apart. q may be nil.
-func expiredText(expired uint64, q *activity.Queue) string {
-	if q == nil {
-		return fmt.Sprintf("%d expired", expired)
-	}
-	terms := []string{fmt.Sprintf("%d expired", onlyExpired(expired, &q.Figures))}
-	return strings.Join(append(terms, withdrawnTerms(&q.Figures)...), " + ")
+func rareCounts(n *manage.QueueCounts) []rareCount {
+	return slices.Concat(keptOutCounts(n), withdrawnCounts(n))
 }
 
-// onlyExpired removes the withdrawn jobs from the count expired, which was read a moment before f.
-func onlyExpired(expired uint64, f *activity.Figures) uint64 {
-	return expired - min(expired, f.Withdrawn())
+// keptOutCounts are the messages that did not become jobs.
+func keptOutCounts(n *manage.QueueCounts) []rareCount {
+	return []rareCount{{"filtered", n.Filtered}, {"skipped", n.Skipped}}
 }
 
-// withdrawnTerms words the numbers of cancelled, purged and replaced jobs that are not zero.
-func withdrawnTerms(f *activity.Figures) (terms []string) {
-	add := func(n uint64, outcome string) {
-		if n > 0 {
-			terms = append(terms, fmt.Sprintf("%d %s", n, outcome))
+// withdrawnCounts are the jobs that a request has ended.
+func withdrawnCounts(n *manage.QueueCounts) []rareCount {
+	return []rareCount{{"cancelled", n.Cancelled}, {"purged", n.Purged}, {"replaced", n.Replaced}}
+}
+
+// termsOf words the counts that are not zero.
+func termsOf(counts []rareCount) (terms []string) {
+	for _, c := range counts {
+		if c.n > 0 {
+			terms = append(terms, fmt.Sprintf("%d %s", c.n, c.name))
 		}
 	}
-	add(f.Cancelled, "cancelled")
-	add(f.Purged, "purged")
-	add(f.Superseded, "replaced")
 	return terms
 }
 
-func placeRows(c *cli.Call, list []subscriptionPlace, expiredColumn string) error {
-	out := c.Rows("partition", "consumers", "start", "floor", "end", "accepted", "ready", "leased", "retrying", "acked",
-		"dead", expiredColumn)
+// sumText is the equation of a queue's counts.
+func sumText(n *manage.QueueCounts) string {
+	first := fmt.Sprintf("%d accepted = %d ready + %d leased + %d retrying + %d acked",
+		n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked)
+	failed := fmt.Sprintf("%d dead + %d expired", n.Dead, n.Expired)
+	terms := slices.Concat([]string{first}, termsOf(keptOutCounts(n)), []string{failed}, termsOf(withdrawnCounts(n)))
+	return strings.Join(terms, " + ")
+}
+
+// placeRows prints a row for each partition. Of the rare counts, it has those that shown selects by their index.
+func placeRows(c *cli.Call, list []subscriptionPlace, shown func(rare int) bool) error {
+	columns := []string{"partition", "consumers", "start", "floor", "end", "accepted", "ready", "leased", "retrying",
+		"acked", "dead", "expired"}
+	for i, rare := range rareCounts(new(manage.QueueCounts)) {
+		if shown(i) {
+			columns = append(columns, rare.name)
+		}
+	}
+	out := c.Rows(columns...)
 	for _, p := range list {
-		out.Add(p.Partition, p.Consumers, p.Start, p.Floor, p.End, p.Accepted, p.Ready, p.Leased, p.Retrying, p.Acked, p.Dead, p.Expired)
+		row := []any{p.Partition, p.Consumers, p.Start, p.Floor, p.End, p.Accepted, p.Ready, p.Leased, p.Retrying,
+			p.Acked, p.Dead, p.Expired}
+		for i, rare := range rareCounts(&p.QueueCounts) {
+			if shown(i) {
+				row = append(row, rare.n)
+			}
+		}
+		out.Add(row...)
 	}
 	return out.Flush()
 }

@@ -31,7 +31,8 @@ type listNotes []string
 // eachQueue calls take with the description and the figures of each queue of a topic. It also collects the notes that
 // are printed below the table: about jobs that wait behind open transactions, a queue's filter, and how many messages
 // the filter has kept out.
-func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Client, view *manage.Availability, topic string, take func(*protocol.SubscriptionInfo, *activity.Figures)) error {
+func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Client, view *manage.Availability, topic string,
+	take func(*protocol.SubscriptionInfo, *manage.QueueCounts, *activity.Figures)) error {
 	for s, err := range view.Subscriptions(ctx, cl, topic) {
 		if err != nil {
 			return err
@@ -43,21 +44,22 @@ func (n *listNotes) eachQueue(ctx context.Context, c *cli.Call, cl *client.Clien
 		if err != nil {
 			return err
 		}
-		take(&s, &f.Figures)
+		counts, _ := manage.CountsOf(ctx, cl, topic, &s, &f.Figures) // a list has no partitions
+		take(&s, &counts, &f.Figures)
 		if held := f.Held(); held.Messages > 0 {
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, held))
 		}
 		n.addFilter(c, topic, &s.Spec, f.Unexamined)
-		note := func(count uint64, outcome string) {
-			if count > 0 && c.Output != cli.OutputJSON && !c.Quiet {
+		if !isText(c) || c.Quiet { // JSON and CSV have columns for the rest
+			continue
+		}
+		for _, kept := range keptOutCounts(&counts) {
+			if kept.n > 0 {
 				*n = append(*n, fmt.Sprintf("%s of %s: %d of %d accepted were %s",
-					display.Escape(s.Spec.Name), topic, count, s.Counts.Accepted, outcome))
+					display.Escape(s.Spec.Name), topic, kept.n, counts.Accepted, kept.name))
 			}
 		}
-		filtered := min(s.Counts.Filtered(), f.Filtered)
-		note(filtered, "filtered")
-		note(s.Counts.Filtered()-filtered, "skipped")
-		if terms := withdrawnTerms(&f.Figures); len(terms) > 0 && isText(c) && !c.Quiet {
+		if terms := termsOf(withdrawnCounts(&counts)); len(terms) > 0 {
 			*n = append(*n, fmt.Sprintf("%s of %s: %s", display.Escape(s.Spec.Name), topic, strings.Join(terms, ", ")))
 		}
 	}

@@ -30,7 +30,7 @@ func listAllQueues(ctx context.Context, c *cli.Call, cl *client.Client) error {
 		if err != nil {
 			return errors.Join(err, out.Flush())
 		}
-		err := notes.eachQueue(ctx, c, cl, view, t.Name, func(s *protocol.SubscriptionInfo, f *activity.Figures) {
+		err := notes.eachQueue(ctx, c, cl, view, t.Name, func(s *protocol.SubscriptionInfo, _ *manage.QueueCounts, f *activity.Figures) {
 			n := s.Counts
 			backlog := n.Ready + n.Leased + n.Retrying + f.BehindTransaction
 			row := []any{t.Name, s.Spec.Name, string(f.State), backlog, n.Ready, n.Leased, n.Retrying, f.WorkerCount, f.BehindTransaction, s.Spec.Match, f.Unexamined, f.KeptOut}

@@ -338,7 +338,7 @@ func printCreated(ctx context.Context, c *cli.Call, cl *client.Client, info prot
 			info = now
 		}
 	}
-	if err := printSubscription(c, topic, info, nil); err != nil {
+	if err := printSubscription(ctx, c, cl, info, nil); err != nil {
 		return err
 	}
 	if unexamined > 0 {

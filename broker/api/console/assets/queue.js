@@ -29,7 +29,3 @@ export const jobLink = job => link(jobHref(job), addressText(jobName(job)));
 
 // removalNotes shows the broker's preview of a purge or of a queue's deletion. kept says what the action leaves alone.
 export const removalNotes = ({ summary, warnings }, kept) => [`${summary} ${kept}`, ...warnings].map(text => note(text, 'warn'));
-
-// onlyExpired removes from the count expired the jobs that the queue's activity knows as cancelled, purged or replaced.
-export const onlyExpired = (expired, { cancelled = 0, purged = 0, superseded = 0 } = {}) =>
-  Math.max(0, expired - cancelled - purged - superseded);

@@ -3,7 +3,6 @@ import { path } from '../api.js';
 import { h, link, mono, muted, tiles } from '../dom.js';
 import { count, duration } from '../format.js';
 import { atLeast } from '../partial.js';
-import { onlyExpired } from '../queue.js';
 import { diagnosisNote, queueDiagnosis } from './diagnosis.js';
 
 function countTiles(target, q, { counts, unavailable }) {
@@ -11,7 +10,6 @@ function countTiles(target, q, { counts, unavailable }) {
   const tile = (label, n, href, tone) => [label, n === undefined ? '–' : link(href, atLeast(incomplete, count(n))), n > 0 && tone];
   const unlessZero = (label, n, ...rest) => n > 0 && tile(label, n, ...rest);
   const { ready, leased, retrying, dead } = counts ?? q;
-  const expired = counts && onlyExpired(counts.expired, q);
   const transactions = path`/topics/${q.topic}/transactions`;
   return tiles(...[
     tile('Ready', ready, `${target}?state=ready`),
@@ -22,11 +20,12 @@ function countTiles(target, q, { counts, unavailable }) {
     unlessZero('Wait for the filter', q.unexamined, `${target}/activity`),
     tile('Acked', counts?.acked, `${target}/finished?state=acked`),
     tile('Dead', dead, `${target}/dead-letters`),
-    unlessZero('Expired', expired, `${target}/finished?state=expired`, q.expired_per_second && 'bad'),
+    unlessZero('Expired', counts?.expired, `${target}/finished?state=expired`, q.expired_per_second && 'bad'),
     unlessZero('Purged', q.purged, `${target}/finished?state=expired`),
     unlessZero('Replaced', q.superseded, `${target}/finished?state=expired`),
     unlessZero('Cancelled', q.cancelled, `${target}/finished?state=cancelled`),
     unlessZero('Filtered', q.filtered, `${target}/finished?state=filtered`),
+    q.skipped > 0 && ['Skipped', atLeast(incomplete, count(q.skipped))],
     ['Workers', link(`${target}/workers`, atLeast(q.partitions_measured < q.partitions, count(q.worker_count)))],
   ].filter(Boolean));
 }

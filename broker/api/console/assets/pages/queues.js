@@ -3,7 +3,7 @@ import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, h, heading, link, muted, notify, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
-import { holdsDeadLetters, onlyExpired, queueLink, removalNotes, unsettled } from '../queue.js';
+import { holdsDeadLetters, queueLink, removalNotes, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { diagnosisBadge } from './diagnosis.js';
@@ -25,10 +25,10 @@ const countColumns = () => [
   countColumn('Acked', q => q.counts.acked), countColumn('Dead', q => q.counts.dead),
 ];
 
-const expiredColumn = countColumn('Expired', q => onlyExpired(q.counts.expired, q.activity));
+const expiredColumn = countColumn('Expired', q => q.counts.expired);
 
-const rareCounts = [['Cancelled', q => q.activity?.cancelled], ['Purged', q => q.activity?.purged],
-  ['Replaced', q => q.activity?.superseded], ['Filtered', q => q.filtered]];
+const rareCounts = [['Cancelled', q => q.counts.cancelled], ['Purged', q => q.counts.purged],
+  ['Replaced', q => q.counts.replaced], ['Filtered', q => q.counts.filtered]];
 
 const rareColumns = rows => rareCounts.filter(([, of]) => rows.some(of)).map(([title, of]) => countColumn(title, of));
 
