@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
@@ -25,10 +27,14 @@ type previewSite struct {
 	*site
 	rng                       *rand.Rand
 	compacts, filters, chains bool // chains = flows, and redrives for another queue
+	retains                   bool // the queues' setting
 	redrove                   bool // the topic has copies that readers skip
 	transactions              *client.TransactionalProducer
 	q, other                  *client.Queue
 }
+
+// lowRetention is longer than a history and the next round of maintenance together.
+const lowRetention = 2 * time.Minute
 
 func TestPreviewsAgreeWithTheirResults(t *testing.T) {
 	for seed := range uint64(16) {
@@ -40,6 +46,13 @@ func TestPreviewsAgreeWithTheirResults(t *testing.T) {
 					s.addHistory()
 					checks[i]()
 				}
+				// These share one history, which a pause divides into old and new messages.
+				testenv.Sleep(lowRetention)
+				s.addHistory()
+				s.checkLowerRetention()
+				s.checkDrop()
+				s.checkQueueDeletion()
+				s.checkTopicDeletion()
 			})
 		})
 	}
@@ -57,6 +70,13 @@ func newPreviewSite(base *site, seed uint64) *previewSite {
 	}
 	s.q = s.queue(options...)
 	s.other = s.queueOf(s.cl, "other")
+	if s.retains = seed&8 != 0; !s.retains {
+		off := protocol.SubscriptionSettings{{ID: protocol.SettingRetain, Value: 0}}
+		for _, name := range []string{"q", "other"} {
+			_, err := s.cl.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: name, Settings: off})
+			require.NoError(s, err)
+		}
+	}
 	s.transactions = transactionalProducer(s.T, s.cl, "x")
 	return s
 }
@@ -114,7 +134,7 @@ func (s *previewSite) killSome() {
 }
 
 // drain settles the ready jobs of a queue, and returns their number.
-func (s *previewSite) drain(q *client.Queue, settle func(*client.Delivery) error) (jobs uint64) {
+func (s *previewSite) drain(q *client.Queue, settle func(*client.Delivery) error) (settled uint64) {
 	ctx, cancel := context.WithTimeout(s.Context(), 3*time.Second)
 	defer cancel()
 	for d, err := range q.Deliveries(ctx) {
@@ -123,9 +143,9 @@ func (s *previewSite) drain(q *client.Queue, settle func(*client.Delivery) error
 		}
 		require.NoError(s, err)
 		require.NoError(s, settle(d))
-		jobs++
+		settled++
 	}
-	return jobs
+	return settled
 }
 
 // position returns an offset of a retained message, or of a gap.
@@ -171,12 +191,128 @@ func (s *previewSite) checkTrim() {
 	preview, err := s.cl.TrimTopic(s.Context(), "t", 0, to, true)
 	require.NoError(s, err)
 	require.Equal(s, before, s.readable(protocol.Start))
+	losses, unfinished := manage.PreviewTrimLosses(s.Context(), s.cl, "t", preview), s.unfinishedWork()
 	done, err := s.cl.TrimTopic(s.Context(), "t", 0, to, false)
 	require.NoError(s, err)
+	s.requireLosses(losses, unfinished)
 	require.Equal(s, preview[0].Start, done[0].Start)
 	require.Equal(s, preview[0].Records, done[0].Records)
 	require.True(s, done[0].TrimIsExact())
 	s.requireCount("trimmed", done[0].Records, before-s.readable(protocol.Start), s.chains || s.redrove)
+}
+
+// unfinishedWork returns, by name, the unfinished jobs of each queue and the unread messages of the group g.
+func (s *previewSite) unfinishedWork() map[string]uint64 {
+	work := map[string]uint64{}
+	for info, err := range s.cl.Subscriptions(s.Context(), "t") {
+		require.NoError(s, err)
+		work[info.Spec.Name] = info.Counts.Ready + info.Counts.Leased + info.Counts.Retrying
+	}
+	topic, err := s.cl.DescribeTopic(s.Context(), "t")
+	require.NoError(s, err)
+	group, err := s.cl.DescribeGroup(s.Context(), "g")
+	require.NoError(s, err)
+	for _, p := range group.Partitions {
+		work["g"] = s.readable(protocol.At(max(p.Committed, topic.Partitions[0].Start)))
+	}
+	return work
+}
+
+// requireLosses compares previewed losses with the work that has disappeared since before.
+func (s *previewSite) requireLosses(preview manage.Losses, before map[string]uint64) {
+	s.Helper()
+	require.Zero(s, preview.Uncounted)
+	previewed := map[string]manage.Loss{}
+	for _, loss := range slices.Concat(preview.Queues, preview.Groups) {
+		previewed[loss.Name] = loss
+	}
+	for name, left := range s.unfinishedWork() {
+		s.requireCount("lost by "+name, previewed[name].Count, before[name]-left, previewed[name].AtMost)
+	}
+}
+
+func (s *previewSite) checkLowerRetention() {
+	changes := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(lowRetention.Milliseconds())}}
+	if s.compacts {
+		both := protocol.CleanupCompact | protocol.CleanupDelete
+		changes = append(changes, protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(both)})
+	}
+	info, err := s.cl.DescribeTopic(s.Context(), "t")
+	require.NoError(s, err)
+	preview := manage.PreviewSettingsChange(s.Context(), s.cl, &info, changes)
+	require.NotZero(s, preview.Messages)
+	before, unfinished := s.readable(protocol.Start), s.unfinishedWork()
+	_, err = s.cl.AlterTopic(s.Context(), "t", changes)
+	require.NoError(s, err)
+	testenv.Sleep(lowRetention / 2)
+	mayBeBound := preview.AtMost() || s.chains || s.redrove
+	s.requireCount("removed", preview.Messages, before-s.readable(protocol.Start), mayBeBound)
+	s.requireLosses(preview.Losses, unfinished)
+}
+
+func (s *previewSite) checkDrop() {
+	view, err := manage.AvailabilityOf(s.Context(), s.cl, "t")
+	require.NoError(s, err)
+	letters, err := jobs.SelectLetters(s.Context(), s.cl, view, "t", jobs.LetterFilter{})
+	require.NoError(s, err)
+	drop := func(dry bool) uint64 {
+		tally, err := letters.Count(s.Context(), 0)
+		require.NoError(s, err)
+		stats, err := tally.Move(s.Context(), false, client.RedriveOptions{DryRun: dry})
+		require.NoError(s, err)
+		return stats.Redriven
+	}
+	s.send(s.message())
+	s.drain(s.other, func(d *client.Delivery) error { return d.Dead(s.Context(), "bad") })
+	preview := drop(true)
+	require.NotZero(s, preview)
+	require.Equal(s, preview, drop(false))
+	require.Zero(s, drop(true))
+}
+
+// openBatch makes a job of q return a batch, if the topic has flows, and returns the number of batches that it opened.
+func (s *previewSite) openBatch() uint64 {
+	if !s.chains || s.compacts {
+		return 0
+	}
+	s.sendEvents("a")
+	s.handle(s.q, 1, func(d *client.Delivery) error {
+		return d.Batch(s.Context(), []client.Message{s.message(), s.message()}, s.message())
+	})
+	testenv.Sleep(2 * time.Second) // for its parts
+	return 1
+}
+
+// checkQueueDeletion compares the preview with the jobs that could be listed, because a deletion returns no number.
+func (s *previewSite) checkQueueDeletion() {
+	batches := s.openBatch()
+	preview, err := manage.PreviewQueueDeletion(s.Context(), s.cl, "t", "q")
+	require.NoError(s, err)
+	listed := map[protocol.MessageState]uint64{}
+	for job, err := range s.cl.Peek(s.Context(), "t", 0, "q", protocol.StateAny, 0) {
+		require.NoError(s, err)
+		listed[job.State]++
+	}
+	require.Equal(s, listed[protocol.StateReady], preview.Ready)
+	require.Equal(s, listed[protocol.StateLeased], preview.Leased)
+	require.Equal(s, listed[protocol.StateRetrying], preview.Retrying)
+	require.Equal(s, batches, preview.Batches)
+
+	messages, others := s.readable(protocol.Start), s.unfinishedWork()
+	require.NoError(s, s.cl.DeleteSubscription(s.Context(), "t", "q"))
+	delete(others, "q")
+	require.Equal(s, others, s.unfinishedWork())
+	require.Equal(s, messages, s.readable(protocol.Start))
+}
+
+// checkTopicDeletion checks the bound that the command line and the console take from the topic's description.
+func (s *previewSite) checkTopicDeletion() {
+	info, err := s.cl.DescribeTopic(s.Context(), "t")
+	require.NoError(s, err)
+	s.requireCount("deleted", info.Partitions[0].End-info.Partitions[0].Start, s.readable(protocol.Start), true)
+	require.NoError(s, s.cl.DeleteTopic(s.Context(), "t"))
+	_, err = s.cl.DescribeTopic(s.Context(), "t")
+	require.ErrorIs(s, err, protocol.UnknownTopic)
 }
 
 func (s *previewSite) checkSeek() {
@@ -201,10 +337,16 @@ func (s *previewSite) checkSeek() {
 }
 
 func (s *previewSite) checkPurge() {
-	before := s.counts()
+	batches := s.openBatch()
+	preview, err := manage.PreviewPurge(s.Context(), s.cl, "t", "q")
+	require.NoError(s, err)
 	purged, err := s.cl.PurgeSubscription(s.Context(), "t", "q")
 	require.NoError(s, err)
-	require.Equal(s, before.Ready+before.Leased+before.Retrying, purged)
+	require.Equal(s, preview.Jobs(), purged)
+	require.Equal(s, batches, preview.Batches)
+	left, err := manage.PreviewQueueDeletion(s.Context(), s.cl, "t", "q")
+	require.NoError(s, err)
+	require.Zero(s, left.Jobs()+left.Batches)
 }
 
 func (s *previewSite) checkRedrive() {
