@@ -37,6 +37,7 @@ class Run:
         self.job = job
         self.leased_until = leased_until  # at least; the worker moves it with each extension
         self.started: float | None = None
+        self.failing = False  # the handler has raised, so its outcome follows soon
         self.task: asyncio.Task[Outcome] | None = None
 
     def may_start(self) -> bool:
@@ -55,6 +56,7 @@ class Run:
         return returned(self.job, result)
 
     def raised(self, error: BaseException) -> Outcome:
+        self.failing = True
         return raised(self.job, error)
 
     def interrupted(self, error: BaseException) -> None:

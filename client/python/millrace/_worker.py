@@ -35,6 +35,7 @@ OVERLOAD_BACKOFF = 8  # multiplies the pauses between receives that an overloade
 MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
 MAX_SETTLE_SIZE = 250_000  # characters of results and flows in a request; a larger one is sent alone
+FAILURE_WAIT = 0.05  # seconds at most; see _time_to_gather
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
 # The broker answers LEASE_LOST alike in all these cases.
 LEASE_ENDED = "the job was cancelled, purged or expired, or its lease ended; see its status"
@@ -93,6 +94,7 @@ class _Lease:
     start_by: float = 0  # while its lease still lasts, so that a job that never ran loses no attempt
     extending: bool = False
     decided: bool = False  # its outcome has been queued
+    decided_at: float = 0
     cancelled_at: float = math.inf
     keep_until: float = 0  # how long requests are repeated although the lease may have run out; 0 = it was given up
     reclaim: bool = False  # it has run out during an outage, so its requests ask for the job back
@@ -344,9 +346,10 @@ class Worker:
 
     def _mark_decided(self, lease: _Lease) -> None:
         lease.decided = True
+        lease.decided_at = time.monotonic()
         self._unsettled.add(lease)
         if lease.keep_until:  # the outcome of a job that has used up extend_for still waits for the broker
-            lease.keep_until = time.monotonic() + self._options.extend_for
+            lease.keep_until = lease.decided_at + self._options.extend_for
 
     def _handler_ended(self, lease: _Lease, outcome: Outcome, own_thread: bool = False) -> None:
         with self._lock:
@@ -481,12 +484,27 @@ class Worker:
 
     def _send_next(self, outbox: _Outbox) -> bool:
         with self._lock:
-            while not self._finished and not (outbox.entries and (batch := outbox.take(time.monotonic()))):
-                outbox.changed.wait(TICK if outbox.entries else None)
+            while not self._finished:
+                now = time.monotonic()
+                wait = self._time_to_gather(outbox, now)
+                if not wait and outbox.entries and (batch := outbox.take(now)):
+                    break
+                outbox.changed.wait(wait or (TICK if outbox.entries else None))
             if self._finished:
                 return False
         self._guard(lambda: self._send_batch(outbox, batch))
         return True
+
+    def _time_to_gather(self, outbox: _Outbox, now: float) -> float:
+        """Returns how long settlements still wait for handlers that have failed and are logging that.
+
+        Such handlers take turns to format their tracebacks, so each would otherwise get its own request.
+        """
+        has_failure = any(entry.outcome.action == "nack" for entry in outbox.entries)
+        if not has_failure or not any(lease.run.failing for lease in self._running):
+            return 0
+        first = outbox.entries[0].lease
+        return max(0, first.decided_at + min(FAILURE_WAIT, first.visibility / 10) - now)
 
     def _send_batch(self, outbox: _Outbox, batch: list[_Entry]) -> None:
         settling = outbox is self._settlements

@@ -17,7 +17,7 @@ from unittest import mock
 
 from proxy import Exchange, Gate, Proxy
 
-from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads
+from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads, _worker
 
 
 class Unprintable(BaseException):
@@ -103,6 +103,25 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         self.assertIn("the handler is cancelled: the job was cancelled, purged or expired", text)
         self.assertRegex(text, "ack is refused.* the job was cancelled, purged or expired")
         self.assertNotIn("again", text)
+
+    def test_failures_that_are_logged_in_turn_share_a_request(self) -> None:
+        proxy = self.enterContext(Proxy())
+        self.enterContext(mock.patch.object(_worker, "FAILURE_WAIT", 60))
+        self.client.ensure_queue(self.topic, "long", visibility=600)
+        self.client.publish_many(self.topic, ["b"] * 9)
+        all_failed, turn = threading.Barrier(10, self.stop.set), threading.Lock()
+
+        def log_slowly(*_: object, **__: object) -> None:
+            all_failed.wait(60)
+            with turn:
+                time.sleep(0.005)
+
+        def handler(job: Job) -> None:
+            raise OSError
+
+        with Client(proxy.url) as client, mock.patch.object(_threads.log, "warning", log_slowly):
+            client.work(self.topic, "long", handler, stop=self.stop, concurrency=10)
+        self.assertEqual([len(json.loads(body)["items"]) for body in proxy.requests["settle"]], [10])
 
     def test_reasons(self) -> None:
         def handler(job: Job) -> object:
