@@ -45,6 +45,7 @@ func (h *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 // always for the queue's statistics, and for a sample of requests for the node's histogram.
 func (c *consumerState) applyItems(items []protocol.SettleItem, reply *protocol.SettleReply) {
 	q, st := c.queue, c.queue.state
+	defer st.closeReader() // once for all items, because failed jobs are usually neighbors in the log
 	st.record.Generation = q.generation
 	q.machine.Mark = q.deadLetterMark() // where a search for the letter of a message that dies now can begin
 	timed := st.meters != nil && q.part.rt.Counts.Settles.Load()%env.TimedOneOf == 0
@@ -94,7 +95,6 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem) erro
 	st := q.state
 	var limits queue.LimitReader
 	if it.Verb == protocol.SettleNack {
-		defer st.closeReader()
 		limits = q.attemptLimits(new(logread.Cursor))
 	}
 	return q.machine.SettleWithLimitReader(consumer, it, limits, st.now, &st.record)
@@ -111,7 +111,6 @@ func asksToReclaim(it *protocol.SettleItem) bool {
 // the item is applied to it in the usual way.
 func (c *consumerState) reclaim(it *protocol.SettleItem) error {
 	q, st := c.queue, c.queue.state
-	defer st.closeReader()
 	if done := q.machine.Reclaim(c.leaseRequest(), it, st.now, &st.leases, &st.record); done {
 		return nil
 	}
@@ -168,7 +167,6 @@ func (c *consumerState) settleAnyLease(it protocol.SettleItem) error {
 // serves an extension that arrives after its lease has expired, while the worker is still running the job.
 func (c *consumerState) restoreLease(offset uint64) {
 	st := c.queue.state
-	defer st.closeReader()
 	if c.queue.machine.Relet(c.leaseRequest(), offset, st.now, &st.leases) {
 		st.encodeDecisions() // earlier decisions come first in the log
 		st.encodeLeases()

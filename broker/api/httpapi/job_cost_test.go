@@ -30,3 +30,15 @@ func TestAJobThatReturnsAStepIsReadOnce(t *testing.T) {
 		require.Less(t, bytes, size*3/2)
 	})
 }
+
+func TestJobsThatFailTogetherAreReadTogether(t *testing.T) {
+	const jobs = 100
+	costs(t, func(t *testing.T, a *api, measure func(func()) (int, int)) {
+		a.topic("t", 1)
+		a.publishPadded("", 0, 10*jobs)
+		leased := a.ok("POST" + q + "/receive?wait=1s&max=100")
+		require.Len(t, strings.Fields(leased.get("messages.*.receipt")), jobs)
+		bytes, _ := measure(func() { a.ok("POST"+q+"/nack", leased.receipts()) })
+		require.Less(t, bytes/jobs, 300)
+	})
+}
