@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/commits"
@@ -11,6 +12,19 @@ import (
 // every partition: where it has no position, by all the records that are kept.
 func (t *Topic) Knows(group string) bool {
 	return slices.ContainsFunc(t.Partitions(), func(p *Partition) bool { return p.Groups().Knows(group) })
+}
+
+// Groups returns the sorted names of the groups that the topic knows on this node.
+func (t *Topic) Groups() []string {
+	known := make(map[string]bool)
+	for _, p := range t.Partitions() {
+		for _, e := range p.Groups().Entries() {
+			if !known[e.Group()] && p.Groups().Knows(e.Group()) {
+				known[e.Group()] = true
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(known))
 }
 
 // WithoutAborted takes the aborted messages out of a lag in the partition. The result is still an upper bound, because
@@ -31,14 +45,9 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 		records uint64
 		since   int64
 	}
-	// Find the groups that any partition knows.
 	totals := make(map[string]*total)
-	for _, p := range parts {
-		for _, e := range p.Groups().Entries() {
-			if totals[e.Group()] == nil && p.Groups().Knows(e.Group()) {
-				totals[e.Group()] = new(total)
-			}
-		}
+	for _, group := range t.Groups() {
+		totals[group] = new(total)
 	}
 	if len(totals) == 0 {
 		return

@@ -29,6 +29,34 @@ func (m *Monitor) groupFacts(name string) (f groupFacts) {
 	return f
 }
 
+// GroupsOf returns the sorted names of the groups that any available partition of a topic knows. Only a partition's
+// leader knows its groups, so it fails unless all leaders answer.
+func (m *Monitor) GroupsOf(ctx context.Context, t *broker.Topic) (groups []string, err error) {
+	leaders := slices.Sorted(maps.Keys(m.byLeader(t, new(activity.Coverage))))
+	for _, r := range m.ask(ctx, leaders, func(uint64) *query { return &query{GroupsOf: t.Name()} }) {
+		if r.err != nil {
+			return nil, r.err
+		}
+		for _, name := range r.GroupsOf {
+			groups = append(groups, string(name))
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups), nil
+}
+
+// localGroupsOf returns the groups that a topic knows on this node.
+func (m *Monitor) localGroupsOf(topic string) (names [][]byte) {
+	t, err := m.options.Broker.Topic(topic)
+	if err != nil {
+		return nil
+	}
+	for _, name := range t.Groups() {
+		names = append(names, []byte(name))
+	}
+	return names
+}
+
 // groupPart asks a node about a group in those partitions of a topic that it leads.
 type groupPart struct {
 	Group      []byte

@@ -30,6 +30,7 @@ type query struct {
 	Loads    bool             `json:",omitempty"`
 	Summary  *string          `json:",omitempty"` // the user whose rights filter it
 	Groups   [][]byte         `json:",omitempty"` // names, which need not be UTF-8
+	GroupsOf string           `json:",omitempty"` // a topic
 	Lags     []groupPart      `json:",omitempty"`
 	Read     []lastMessage    `json:",omitempty"` // the answer has the IDs of the topics with a reader
 	Refused  []refusal        `json:",omitempty"` // a report, which has no answer
@@ -54,6 +55,7 @@ type answer struct {
 	History  history                 `json:",omitzero"`
 	Loads    []activity.Load         `json:",omitempty"`
 	Groups   []groupFacts            `json:",omitempty"`
+	GroupsOf [][]byte                `json:",omitempty"`
 	Lags     []activity.GroupReading `json:",omitempty"`
 	Read     []uint64                `json:",omitempty"`
 	Summary  *summary                `json:",omitempty"`
@@ -88,6 +90,9 @@ func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
 	}
 	for _, name := range q.Groups {
 		a.Groups = append(a.Groups, m.groupFacts(string(name)))
+	}
+	if q.GroupsOf != "" {
+		a.GroupsOf = m.localGroupsOf(q.GroupsOf)
 	}
 	for i := range q.Lags {
 		a.Lags = append(a.Lags, m.readGroup(&q.Lags[i]))

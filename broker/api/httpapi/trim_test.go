@@ -55,3 +55,14 @@ func TestATrimPreviewsTheJobsThatItRemoves(t *testing.T) {
 		on[2].ok("POST"+q+"/purge?preview=true").has("purged", "3").has("removal.warnings", "[]")
 	})
 }
+
+func TestAGroupAlsoLosesMessagesWhereItHasNoCommit(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		for partition := range 6 {
+			on[0].ok(fmt.Sprint("POST /v1/topics/t/messages?partition=", partition), "event")
+		}
+		require.NoError(t, c.Client().CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 1}))
+		on[1].ok("POST /v1/topics/t/trim", `{"before":"end","preview":true}`).
+			has("losses.groups.*.name", "g").has("losses.groups.*.count", "5")
+	})
+}

@@ -10,19 +10,21 @@ import (
 // lossStep bounds the offsets whose jobs are counted while the state's lock is held.
 const lossStep = 1 << 20
 
-// LossesByTrim returns, in any number and order, what a trim to an offset takes from each queue and group.
-func (r *Service) LossesByTrim(offset uint64) (settingrules.Losses, error) {
+// LossesByTrim returns, in any number and order, what a trim to an offset takes from each queue, and from each of
+// groups. Those are the groups of the whole topic, because a group also reads the partitions that do not know it yet.
+func (r *Service) LossesByTrim(offset uint64, groups []string) (settingrules.Losses, error) {
 	log, err := r.partLog.Ready()
 	if err != nil {
 		return settingrules.Losses{}, err
 	}
 	offset = min(offset, log.Written().Offset)
-	return r.lossesBefore(offset, func(Queue) uint64 { return offset })
+	return r.lossesBefore(offset, groups, func(Queue) uint64 { return offset })
 }
 
 // LossesByChange is LossesByTrim for a change of the topic's settings. All its counts are upper bounds if something may
 // hold messages back.
-func (r *Service) LossesByChange(changes protocol.TopicSettings) (losses settingrules.Losses, err error) {
+func (r *Service) LossesByChange(changes protocol.TopicSettings, groups []string,
+) (losses settingrules.Losses, err error) {
 	e, err := r.excessAfter(changes)
 	if err != nil {
 		return losses, err
@@ -31,7 +33,7 @@ func (r *Service) LossesByChange(changes protocol.TopicSettings) (losses setting
 	if err != nil {
 		return losses, err
 	}
-	losses, err = r.lossesBefore(e.Start, func(q Queue) uint64 {
+	losses, err = r.lossesBefore(e.Start, groups, func(q Queue) uint64 {
 		switch {
 		case e.settings.Policy == protocol.RetainInterest:
 			return 0
@@ -48,7 +50,8 @@ func (r *Service) LossesByChange(changes protocol.TopicSettings) (losses setting
 
 // lossesBefore counts the messages before end that each group has not committed, and the unfinished jobs of each queue
 // before the offset that jobsEnd returns for it.
-func (r *Service) lossesBefore(end uint64, jobsEnd func(Queue) uint64) (losses settingrules.Losses, err error) {
+func (r *Service) lossesBefore(end uint64, groups []string, jobsEnd func(Queue) uint64,
+) (losses settingrules.Losses, err error) {
 	for _, generation := range r.generations() {
 		loss, err := r.lostJobs(generation, jobsEnd)
 		if err != nil {
@@ -58,15 +61,15 @@ func (r *Service) lossesBefore(end uint64, jobsEnd func(Queue) uint64) (losses s
 			losses.Queues = append(losses.Queues, loss)
 		}
 	}
-	for _, e := range r.groups.Entries() {
-		committed, _ := r.groups.Committed(e.Group()) // without a commit, a group's lag counts from the start
+	for _, group := range groups {
+		committed, _ := r.groups.Committed(group) // without a commit, a group's lag counts from the start
 		from := max(committed, r.partLog.Start())
-		if from >= end || !r.groups.Knows(e.Group()) {
+		if from >= end {
 			continue
 		}
 		// Like a lag, this is a bound: only reading would find the compacted messages, and those meant for a queue.
 		if unread := end - from - r.tracker.CountAborted(from, end); unread > 0 {
-			losses.Groups = append(losses.Groups, settingrules.Loss{Name: e.Group(), Count: unread, AtMost: true})
+			losses.Groups = append(losses.Groups, settingrules.Loss{Name: group, Count: unread, AtMost: true})
 		}
 	}
 	return losses, nil

@@ -82,11 +82,15 @@ var _ = serve(protocol.OpLossPreview, func(c *call, m *settingrules.LossQuery) (
 	if err != nil {
 		return nil, err
 	}
+	groups, err := c.Monitor.GroupsOf(c.ctx, p.Topic())
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
 	var losses settingrules.Losses
 	if len(m.Settings) == 0 {
-		losses, err = p.Retention().LossesByTrim(m.Before)
+		losses, err = p.Retention().LossesByTrim(m.Before, groups)
 	} else {
-		losses, err = p.Retention().LossesByChange(m.Settings)
+		losses, err = p.Retention().LossesByChange(m.Settings, groups)
 	}
 	return &settingrules.Losses{Queues: c.shownLosses(losses.Queues), Groups: c.shownLosses(losses.Groups)}, err
 })
