@@ -33,9 +33,9 @@ func jobRoutes() []*route {
 		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),
 			"Move some ready or retrying messages to the dead letters\nA queue without a dead-letter topic refuses it."+rule, actOn(protocol.OpMessageDead)),
 		newRoute(messages+"cancel", "cancelMessages", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
-			"Cancel some ready, leased or retrying messages\nThey count as expired, and their status is cancelled. It is safe to repeat.", actOn(protocol.OpMessageCancel)),
+			"Cancel some ready, leased or retrying messages\nThey count as cancelled, which is also their status. It is safe to repeat.", actOn(protocol.OpMessageCancel)),
 		newRoute(messages+"purge", "purgeMessages", onQueue(protocol.OpMessagePurge, protocol.RightDelete),
-			"Discard some ready or retrying messages\nThey count as expired, and stay in the topic and in other queues."+rule, actOn(protocol.OpMessagePurge)))
+			"Discard some ready or retrying messages\nThey count as purged, and stay in the topic and in other queues."+rule, actOn(protocol.OpMessagePurge)))
 }
 
 type selectionInput struct {

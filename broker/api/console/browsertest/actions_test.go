@@ -92,6 +92,7 @@ func jobs(t *testing.T, b *browser, c *client.Client) {
 	b.seeNo("tr", "order-7109")
 	b.click("main button", "Purge all")
 	b.enter("name", "charge")
+	b.screenshots("purge-dialog")
 	b.click("dialog button", "Purge all")
 	b.see("#notices", "2 messages purged.")
 

@@ -246,6 +246,7 @@ func queue(t *testing.T, b *browser, server *broker) {
 	b.see("tr", "max_attempts9")
 	b.click("main button", "Delete")
 	b.see("dialog p", "with 44 unsettled messages")
+	b.screenshots("delete-queue-dialog")
 	b.click("dialog button", "Delete")
 	b.see("main", "There are no queues.")
 	_, err := server.DescribeSubscription(t.Context(), "emails", "mailer")

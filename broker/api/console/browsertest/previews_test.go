@@ -72,6 +72,7 @@ func TestATrimWithinABatchRemovesWhatItPreviews(t *testing.T) {
 	b.click("dialog button", "Preview")
 	b.see("dialog p", "This removes 3 messages")
 	b.see("dialog p", "The queue q loses 3 unfinished jobs.")
+	b.screenshots("trim-dialog")
 	b.click("dialog button", "Trim")
 	b.see("#notices", "Removed 3 messages")
 }

@@ -75,9 +75,8 @@ function pauseSwitch(view, target, denied) {
 
 function partitionList(view, target) {
   const columns = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number']];
-  const removed = countColumn('Expired or removed', p => p.counts.expired); // the reasons are not known by partition
   return view.live(3, () => view.get(target, { partial: true }), ({ partitions = [], ...q }) =>
-    [omitted(q), card('', table([...columns, ...countColumns(), removed, ...rareColumns(partitions)], partitions))]);
+    [omitted(q), card('', table([...columns, ...countColumns(), expiredColumn, ...rareColumns(partitions)], partitions))]);
 }
 
 const queueSettings = async (view, target, denied) => [filterCard(view, target, denied), await settingsTable(view, 'queue', target, denied)];
