@@ -31,6 +31,7 @@ const (
 	OpCompactionExplain Opcode = 0x26
 	OpQueueContent      Opcode = 0x27
 	OpLossPreview       Opcode = 0x28
+	OpQueueOutcomes     Opcode = 0x29
 
 	OpSchemaPut    Opcode = 0x18
 	OpSchemaGet    Opcode = 0x19

@@ -128,9 +128,13 @@ func operateVectors() []vector {
 			Message: &settingrules.RemovalQuery{Partition: 1, Settings: TopicSettings{{ID: SettingRetentionBytes, Value: 1 << 20}}}}},
 		{"removal-preview-reply", "a queue may hold some back", answer(OpRemovalPreview, 7, &settingrules.Removal{Messages: 40, Bytes: 4096, Held: true})},
 		{"queue-content", "in partition 1", request{Opcode: OpQueueContent, Correlation: 7, Key: "orders",
-			Message: &settingrules.QueueContentQuery{Partition: 1, Name: "billing"}}},
+			Message: &settingrules.QueueContentQuery{Partition: 1, Name: "billing", Batches: true}}},
 		{"queue-content-reply", "a purge cancels one batch", answer(OpQueueContent, 7,
 			&settingrules.QueueContent{Ready: 5, Leased: 2, Batches: 1, PurgedBatches: 1})},
+		{"queue-outcomes", "of two queues", request{Opcode: OpQueueOutcomes, Correlation: 7, Key: "orders",
+			Message: &settingrules.OutcomesQuery{Generations: []uint32{1, 2}}}},
+		{"queue-outcomes-reply", "one queue is gone", answer(OpQueueOutcomes, 7, &settingrules.OutcomesReply{
+			Items: []settingrules.Outcomes{{Generation: 1, Partition: AllPartitions, Cancelled: 2, Purged: 5}}})},
 		{"loss-preview", "of a trim in partition 1", request{Opcode: OpLossPreview, Correlation: 7, Key: "orders",
 			Message: &settingrules.LossQuery{Partition: 1, Before: 40}}},
 		{"loss-preview-reply", "a queue and a group are behind", answer(OpLossPreview, 7, &settingrules.Losses{

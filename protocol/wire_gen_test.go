@@ -198,6 +198,9 @@ func declaredMessages() map[string]message {
 		"Loss":                  new(settingrules.Loss),
 		"QueueContentQuery":     new(settingrules.QueueContentQuery),
 		"QueueContent":          new(settingrules.QueueContent),
+		"OutcomesQuery":         new(settingrules.OutcomesQuery),
+		"OutcomesReply":         new(settingrules.OutcomesReply),
+		"Outcomes":              new(settingrules.Outcomes),
 		"CompactionInquiry":     new(settingrules.CompactionInquiry),
 		"CompactionExplanation": new(settingrules.CompactionExplanation),
 		"LabelChange":           new(settingrules.LabelChange),
@@ -404,6 +407,9 @@ func FuzzLosses(f *testing.F)                { fuzzMessage(f, "Losses") }
 func FuzzLoss(f *testing.F)                  { fuzzMessage(f, "Loss") }
 func FuzzQueueContentQuery(f *testing.F)     { fuzzMessage(f, "QueueContentQuery") }
 func FuzzQueueContent(f *testing.F)          { fuzzMessage(f, "QueueContent") }
+func FuzzOutcomesQuery(f *testing.F)         { fuzzMessage(f, "OutcomesQuery") }
+func FuzzOutcomesReply(f *testing.F)         { fuzzMessage(f, "OutcomesReply") }
+func FuzzOutcomes(f *testing.F)              { fuzzMessage(f, "Outcomes") }
 func FuzzCompactionInquiry(f *testing.F)     { fuzzMessage(f, "CompactionInquiry") }
 func FuzzCompactionExplanation(f *testing.F) { fuzzMessage(f, "CompactionExplanation") }
 func FuzzLabelChange(f *testing.F)           { fuzzMessage(f, "LabelChange") }

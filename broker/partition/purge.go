@@ -65,7 +65,7 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 // QueueContent previews Purge and the deletion of a queue. Like Purge, it lets the queue take the readable messages,
 // and every unsettled one is then a job that Purge settles. It does not wait for a backfill or a filter, because a
 // deletion must be possible while those fail. It reports what they have left instead.
-func (p *Core) QueueContent(ctx context.Context, name string) (c settingrules.QueueContent, err error) {
+func (p *Core) QueueContent(ctx context.Context, name string, batches bool) (c settingrules.QueueContent, err error) {
 	if err := p.partLog.Unavailable(); err != nil {
 		return c, err
 	}
@@ -77,16 +77,19 @@ func (p *Core) QueueContent(ctx context.Context, name string) (c settingrules.Qu
 	defer q.state.unlock(q)
 	end := p.tracker.Stable().Offset
 	q.extend(end)
-	counts, withdrawn := q.machine.Counts(), q.reportedWithdrawals()
-	taken := max(q.machine.End(), p.partLog.Start())
-	return settingrules.QueueContent{
-		Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
-		Unexamined: end - min(end, taken), Unreached: q.unreachedJobs(),
+	counts := q.counts()
+	c = settingrules.QueueContent{
+		Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying, Unreached: q.unreachedJobs(),
 		Held: held.Messages, HeldMillis: uint64(held.Age.Milliseconds()),
-		Batches: q.flows.Batches.Callbacks(), PurgedBatches: q.flows.CountBeforePurge(end),
-		Cancelled: withdrawn.Cancelled, Purged: withdrawn.Purged, Replaced: withdrawn.Superseded,
-		Skipped: withdrawn.Skipped,
-	}, nil
+	}
+	if q.filter.Active() { // otherwise the ready jobs include what a backfill has left
+		taken := max(q.machine.End(), p.partLog.Start())
+		c.Unexamined = end - min(end, taken)
+	}
+	if batches {
+		c.Batches, c.PurgedBatches = q.flows.Batches.Callbacks(), q.flows.CountBeforePurge(end)
+	}
+	return c, nil
 }
 
 // lockForPurge is lockBound that also refuses if a replay began after the index at which the purge was issued. Replayed

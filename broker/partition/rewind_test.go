@@ -136,12 +136,23 @@ func TestOnlyPreviewsCountTheJobsThatAReplayHasNotReached(t *testing.T) {
 		info, _ := p.QueueInfo(1, map[uint64]int{})
 		require.Zero(t, info.Counts.Ready)
 		require.Zero(t, info.Counts.Filtered())
-		content, err := p.QueueContent(t.Context(), "q")
+		content, err := p.QueueContent(t.Context(), "q", false)
 		require.NoError(t, err)
 		require.Equal(t, settingrules.QueueContent{Unexamined: 8, Unreached: 8}, content)
 		completeBackfills(t, p)
 		second, err := p.Rewind(t.Context(), "q", protocol.Start, true, 0)
 		require.NoError(t, err)
 		require.EqualValues(t, 8, second.Waiting)
+	})
+}
+
+func TestAPreviewCountsTheJobsThatABackfillHasNotReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := openPartition(t)
+		publishKeys(t, p, backfillStepBytes/2, "a", "b", "c", "d", "e", "f", "g", "h")
+		createQueue(t, p)
+		content, err := p.QueueContent(t.Context(), "q", true)
+		require.NoError(t, err)
+		require.Equal(t, settingrules.QueueContent{Ready: 8}, content)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // reportedCounts returns the queue's counts for users. The state machine settles filtered and skipped messages as if
@@ -27,6 +28,27 @@ func (q *queueState) reportedWithdrawals() queue.Withdrawals {
 		w.Purged, w.Skipped = 0, 0
 	}
 	return w
+}
+
+// QueueOutcomes returns, by name, the outcomes of the queues with these generations. An unavailable partition has none.
+func (p *Core) QueueOutcomes(generations []uint32) map[string]settingrules.Outcomes {
+	if p.partLog.Unavailable() != nil {
+		return nil
+	}
+	st, err := p.openState()
+	if err != nil {
+		return nil
+	}
+	defer st.Unlock()
+	byName := make(map[string]settingrules.Outcomes)
+	for _, generation := range generations {
+		if q := st.queues[generation]; q != nil {
+			w := q.reportedWithdrawals()
+			byName[q.spec.Name] = settingrules.Outcomes{Generation: generation, Partition: p.number,
+				Cancelled: w.Cancelled, Purged: w.Purged, Replaced: w.Superseded, Skipped: w.Skipped}
+		}
+	}
+	return byName
 }
 
 // saveWithdrawals appends the checkpoint section.

@@ -157,6 +157,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		}
 		classify(byKey, protocol.OpTopicCreate, protocol.OpTopicAlter, protocol.OpTopicDelete, protocol.OpTopicDescribe, protocol.OpTopicTrim, protocol.OpTopicCompact,
 			protocol.OpRemovalPreview, protocol.OpCompactionExplain, protocol.OpQueueContent, protocol.OpLossPreview,
+			protocol.OpQueueOutcomes,
 			protocol.OpOffsets, protocol.OpCommit, protocol.OpCommitted, protocol.OpSeek, protocol.OpOffsetDelete, protocol.OpPeek, protocol.OpSubscriptionDelete, protocol.OpSubscriptionList,
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpSubscriptionRewind, protocol.OpRewindWithdraw, protocol.OpBacklogFilter, protocol.OpTopicBacklog)

@@ -105,6 +105,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpCompactionExplain:    {key: "t", args: &settingrules.CompactionInquiry{}},
 		protocol.OpQueueContent:         {key: "t", args: &settingrules.QueueContentQuery{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpLossPreview:          {key: "t", args: &settingrules.LossQuery{}},
+		protocol.OpQueueOutcomes:        {key: "t", args: &settingrules.OutcomesQuery{}},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},
 		protocol.OpJobBranches:          {key: "t", args: &jobwire.Branches{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},

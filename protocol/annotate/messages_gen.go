@@ -1513,8 +1513,9 @@ var Messages = []MessageSpec{
 	{"QueueContentQuery", "asks what a purge or the deletion of a queue removes from a partition", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},
+		{"batches", "u8", "bool", "also count the batches, which examines all open ones", nil},
 	}},
-	{"QueueContent", "the unfinished work of a queue in a partition, and the outcomes that its counts do not tell apart", []MessageField{
+	{"QueueContent", "the unfinished work of a queue in a partition", []MessageField{
 		{"ready", "u64", "", "", nil},
 		{"leased", "u64", "", "", nil},
 		{"retrying", "u64", "", "", nil},
@@ -1522,8 +1523,23 @@ var Messages = []MessageSpec{
 		{"unreached", "u64", "", "of those, at most this many were unfinished jobs before a rewind", nil},
 		{"held", "u64", "", "jobs in and behind open transactions, which a purge keeps", nil},
 		{"heldMillis", "u64", "", "the age of the oldest of those transactions", nil},
-		{"batches", "u64", "", "that wait for parts", nil},
+		{"batches", "u64", "", "that wait for parts; 0 unless requested", nil},
 		{"purgedBatches", "u64", "", "of those, the ones that a purge cancels", nil},
+	}},
+	{"OutcomesQuery", "asks for the outcomes that the counts of some queues do not tell apart. Unavailable partitions, and queues that are gone or that the user may not describe, are left out", []MessageField{
+		{"generations", "list", "", "of the queues", []MessageField{
+			{"generation", "u32", "", "", nil},
+		}},
+		{"byPartition", "u8", "bool", "an item for each partition instead of one for each queue; for a single queue", nil},
+	}},
+	{"OutcomesReply", "the outcomes of queues, in any order", []MessageField{
+		{"items", "list", "", "", []MessageField{
+			{"outcomes", "outcomes", "", "", nil},
+		}},
+	}},
+	{"Outcomes", "the outcomes of a queue that its counts do not tell apart", []MessageField{
+		{"generation", "u32", "", "", nil},
+		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},
 		{"cancelled", "u64", "", "of the count expired", nil},
 		{"purged", "u64", "", "of the count expired", nil},
 		{"replaced", "u64", "", "of the count expired", nil},

@@ -35,6 +35,7 @@ var Table = []Row{
 	{0x26, "COMPACTION_EXPLAIN", Service, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, CompactionInquiry", "CompactionExplanation"},
 	{0x27, "QUEUE_CONTENT", Service, 0, Describe, None, Topic, DescribeGroup, Unaudited, OnePartition, Always, 9, "key topic, QueueContentQuery", "QueueContent"},
 	{0x28, "LOSS_PREVIEW", Background, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 9, "key topic, LossQuery", "Losses, possibly after later responses"},
+	{0x29, "QUEUE_OUTCOMES", Service, 0, Describe, None, Topic, NoName, Unaudited, Merged, Always, 9, "key topic, OutcomesQuery", "OutcomesReply"},
 	{0x30, "SUBSCRIBE", Connection, 0, Read, None, HandleTopic, NoName, Unaudited, ByHandle, Never, 0, "handle, Subscribe", "SubscribeReply, then DELIVER runs; a second response with a status ends it"},
 	{0x31, "UNSUBSCRIBE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Unsubscribe", ""},
 	{0x40, "GROUP_JOIN", Connection, 0, Read, None, Group, Custom, Unaudited, Local, Never, 0, "key group, GroupJoin", "GroupPush, and further ones; a response with a status ends it"},

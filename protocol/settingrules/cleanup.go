@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file defines the requests that tell an operator what an action removes, and why a compaction fails or skips
-// messages. None changes anything.
+// This file defines the requests that tell an operator what an action removes, how jobs have ended, and why a
+// compaction fails or skips messages. None changes anything.
 
 // RemovalQuery asks what the limits of retention and of the archive remove from a partition once some settings have changed.
 //
@@ -93,9 +93,10 @@ func (m Loss) plus(o Loss) Loss {
 type QueueContentQuery struct {
 	Partition uint32
 	Name      string
+	Batches   bool // also count the batches, which examines all open ones
 }
 
-// QueueContent is the unfinished work of a queue in a partition, and the outcomes that its counts do not tell apart.
+// QueueContent is the unfinished work of a queue in a partition.
 //
 //wire:message label=QUEUE_CONTENT reply
 type QueueContent struct {
@@ -109,13 +110,56 @@ type QueueContent struct {
 	Held       uint64 // jobs in and behind open transactions, which a purge keeps
 	HeldMillis uint64 // the age of the oldest of those transactions
 
-	Batches       uint64 // that wait for parts
+	Batches       uint64 // that wait for parts; 0 unless requested
 	PurgedBatches uint64 // of those, the ones that a purge cancels
+}
 
-	Cancelled uint64 // of the count expired
-	Purged    uint64 // of the count expired
-	Replaced  uint64 // of the count expired
-	Skipped   uint64 // of the messages that are only in the count accepted
+// OutcomesQuery asks for the outcomes that the counts of some queues do not tell apart. Unavailable partitions, and
+// queues that are gone or that the user may not describe, are left out.
+//
+//wire:message label=QUEUE_OUTCOMES
+type OutcomesQuery struct {
+	Generations []uint32 `wire:"max=protocol.MaxListSubscriptions,item=generation"` // of the queues
+	ByPartition bool     // an item for each partition instead of one for each queue; for a single queue
+}
+
+// OutcomesReply is the outcomes of queues, in any order.
+//
+//wire:message label=QUEUE_OUTCOMES reply
+type OutcomesReply struct {
+	Items []Outcomes `wire:"max=protocol.MaxPartitions"`
+}
+
+// Add adds o to the item of its queue and partition.
+func (m *OutcomesReply) Add(o Outcomes) {
+	i := slices.IndexFunc(m.Items, func(it Outcomes) bool {
+		return it.Generation == o.Generation && it.Partition == o.Partition
+	})
+	if i < 0 {
+		m.Items = append(m.Items, o)
+		return
+	}
+	m.Items[i].Add(o)
+}
+
+// Outcomes is the outcomes of a queue that its counts do not tell apart.
+//
+//wire:message label=outcomes
+type Outcomes struct {
+	Generation uint32
+	Partition  uint32 // 2^32 − 1 (AllPartitions) = all
+	Cancelled  uint64 // of the count expired
+	Purged     uint64 // of the count expired
+	Replaced   uint64 // of the count expired
+	Skipped    uint64 // of the messages that are only in the count accepted
+}
+
+// Add adds the counts of o.
+func (m *Outcomes) Add(o Outcomes) {
+	m.Cancelled += o.Cancelled
+	m.Purged += o.Purged
+	m.Replaced += o.Replaced
+	m.Skipped += o.Skipped
 }
 
 // CompactionInquiry asks about the key compaction of a partition.

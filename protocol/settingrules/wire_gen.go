@@ -202,6 +202,7 @@ func (m *QueueContentQuery) Decode(src []byte) error {
 func (m *QueueContentQuery) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Name)
+	dst = append(dst, bit.Of[uint8](m.Batches))
 	return dst
 }
 
@@ -209,6 +210,7 @@ func (m *QueueContentQuery) decode(r *protocol.Fields) {
 	*m = QueueContentQuery{}
 	m.Partition = r.U32()
 	m.Name = r.Str()
+	m.Batches = r.U8() != 0
 }
 
 // AppendTo appends the message to dst.
@@ -231,10 +233,6 @@ func (m *QueueContent) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.HeldMillis)
 	dst = binary.BigEndian.AppendUint64(dst, m.Batches)
 	dst = binary.BigEndian.AppendUint64(dst, m.PurgedBatches)
-	dst = binary.BigEndian.AppendUint64(dst, m.Cancelled)
-	dst = binary.BigEndian.AppendUint64(dst, m.Purged)
-	dst = binary.BigEndian.AppendUint64(dst, m.Replaced)
-	dst = binary.BigEndian.AppendUint64(dst, m.Skipped)
 	return dst
 }
 
@@ -249,6 +247,96 @@ func (m *QueueContent) decode(r *protocol.Fields) {
 	m.HeldMillis = r.U64()
 	m.Batches = r.U64()
 	m.PurgedBatches = r.U64()
+}
+
+// AppendTo appends the message to dst.
+func (m *OutcomesQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *OutcomesQuery) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("QUEUE_OUTCOMES")
+}
+
+func (m *OutcomesQuery) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Generations)))
+	for i := range m.Generations {
+		dst = binary.BigEndian.AppendUint32(dst, m.Generations[i])
+	}
+	dst = append(dst, bit.Of[uint8](m.ByPartition))
+	return dst
+}
+
+func (m *OutcomesQuery) decode(r *protocol.Fields) {
+	*m = OutcomesQuery{}
+	if n := r.Count(protocol.MaxListSubscriptions, 4); n > cap(m.Generations) {
+		m.Generations = make([]uint32, n)
+	} else {
+		m.Generations = m.Generations[:n]
+	}
+	for i := range m.Generations {
+		m.Generations[i] = r.U32()
+	}
+	m.ByPartition = r.U8() != 0
+}
+
+// AppendTo appends the message to dst.
+func (m *OutcomesReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *OutcomesReply) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("QUEUE_OUTCOMES reply")
+}
+
+func (m *OutcomesReply) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = itemI.appendTo(dst)
+	}
+	return dst
+}
+
+func (m *OutcomesReply) decode(r *protocol.Fields) {
+	*m = OutcomesReply{}
+	if n := r.Count(protocol.MaxPartitions, 40); n > cap(m.Items) {
+		m.Items = make([]Outcomes, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.decode(r)
+	}
+}
+
+// AppendTo appends the message to dst.
+func (m *Outcomes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *Outcomes) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("outcomes")
+}
+
+func (m *Outcomes) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Cancelled)
+	dst = binary.BigEndian.AppendUint64(dst, m.Purged)
+	dst = binary.BigEndian.AppendUint64(dst, m.Replaced)
+	dst = binary.BigEndian.AppendUint64(dst, m.Skipped)
+	return dst
+}
+
+func (m *Outcomes) decode(r *protocol.Fields) {
+	*m = Outcomes{}
+	m.Generation = r.U32()
+	m.Partition = r.U32()
 	m.Cancelled = r.U64()
 	m.Purged = r.U64()
 	m.Replaced = r.U64()

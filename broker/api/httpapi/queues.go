@@ -46,13 +46,19 @@ type queuePartition struct {
 // queueOf converts a queue's description to JSON. figures is its activity, or nil.
 func (a admin) queueOf(topic string, info *protocol.SubscriptionInfo, figures *activity.Figures) queue {
 	counts, byPartition := manage.CountsOf(a.ctx, a.Client, topic, info, figures)
-	q := queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name), Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
-		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
-		Counts: counts, Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
+	q := queueWith(topic, info, counts)
 	for i, p := range info.Partitions {
 		q.Partitions = append(q.Partitions, queuePartition{p.Partition, p.Consumers, p.Floor, p.End, byPartition[i]})
 	}
 	return q
+}
+
+// queueWith converts a queue's description to JSON, without its partitions.
+func queueWith(topic string, info *protocol.SubscriptionInfo, counts manage.QueueCounts) queue {
+	return queue{Topic: topic, Name: info.Spec.Name, binaryName: binaryNameOf(info.Spec.Name),
+		Kind: info.Spec.Kind.String(), Created: instant(info.Created), Consumers: info.Consumers,
+		Paused: info.Spec.Settings.Paused(), DeadLetter: info.Spec.DeadLetter, Match: info.Spec.Match,
+		Counts: counts, Settings: settingTexts(protocol.TopicSettings(info.Spec.Settings))}
 }
 
 type queueList struct {
@@ -72,19 +78,20 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with
 		if err := a.Ask(a.ctx, op, topic, &m, &reply); err != nil {
 			return true, err
 		}
-		for i := range reply.Items {
-			if len(out.Queues) == int(limit) {
-				return false, nil
-			}
-			q, err := a.listedQueue(topic, &reply.Items[i], with)
-			if err != nil {
-				return true, err
-			}
+		room := int(limit) - len(out.Queues)
+		listed, err := a.listedQueues(topic, reply.Items[:min(room, len(reply.Items))], with)
+		if err != nil {
+			return true, err
+		}
+		for _, q := range listed {
 			// ListOpcode has just recorded this topic's unavailable partitions, as the last entry of Skipped.
 			if op == protocol.OpSubscriptionListPartial {
 				q.omit(a.available.Skipped[len(a.available.Skipped)-1:])
 			}
 			out.Queues, m.After = append(out.Queues, q), q.Name
+		}
+		if len(reply.Items) > room {
+			return false, nil
 		}
 		if !reply.More || len(reply.Items) == 0 {
 			return true, nil
@@ -92,11 +99,27 @@ func (a admin) addQueues(out *queueList, topic, after string, limit uint32, with
 	}
 }
 
-// listedQueue converts a queue of a list, with its diagnosis if the request asks for it.
-func (a admin) listedQueue(topic string, info *protocol.SubscriptionInfo, with activityChoice) (queue, error) {
+// listedQueues converts a page of a list, with the diagnoses if the request asks for them.
+func (a admin) listedQueues(topic string, page []protocol.SubscriptionInfo, with activityChoice) ([]queue, error) {
+	listed := make([]queue, len(page))
 	if !with.Activity {
-		return a.queueOf(topic, info, nil), nil
+		for i, counts := range manage.CountsOfPage(a.ctx, a.Client, topic, page) {
+			listed[i] = queueWith(topic, &page[i], counts)
+		}
+		return listed, nil
 	}
+	for i := range page {
+		q, err := a.explainedQueue(topic, &page[i])
+		if err != nil {
+			return nil, err
+		}
+		listed[i] = q
+	}
+	return listed, nil
+}
+
+// explainedQueue converts a queue of a list, and adds its diagnosis.
+func (a admin) explainedQueue(topic string, info *protocol.SubscriptionInfo) (queue, error) {
 	explained, err := getQueueActivity(a, &queuePath{topicPath{topic}, info.Spec.Name})
 	q := a.queueOf(topic, info, &explained.Figures)
 	if errors.Is(err, protocol.UnknownSubscription) { // it was deleted meanwhile, and is listed without its diagnosis

@@ -2,6 +2,7 @@ package manage
 
 import (
 	"context"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
@@ -28,48 +29,76 @@ type QueueCounts struct {
 	Skipped   uint64 `json:"skipped,omitzero" doc:"Other messages that did not become jobs, such as aborted ones and copies for another queue."`
 }
 
-// HasRareOutcomes reports whether a message was cancelled, purged, replaced or skipped.
-func (c *QueueCounts) HasRareOutcomes() bool { return c.Cancelled+c.Purged+c.Replaced+c.Skipped > 0 }
+// outcomesTimeout is short, because the counts are useful without the outcomes.
+const outcomesTimeout = 2 * time.Second
 
-// CountsOf returns the counts of a described queue, in all and for each of info.Partitions. figures is the queue's
-// activity, or nil to have it requested if it matters. Outcomes for which there is no answer stay in Expired and
-// Filtered.
+// CountsOf returns the counts of a described queue, in all and for each of info.Partitions, with at most one request.
+// figures is the queue's activity, or nil. Outcomes for which there is no answer stay in Expired and Filtered.
 func CountsOf(ctx context.Context, cl *client.Client, topic string, info *protocol.SubscriptionInfo,
 	figures *activity.Figures) (total QueueCounts, byPartition []QueueCounts) {
-	if figures == nil && mayHideOutcomes(info.Counts) {
-		var q activity.Queue
-		name := protocol.SubscriptionName{Name: info.Spec.Name}
-		if raw.Of(cl).Ask(ctx, protocol.OpSubscriptionActivity, topic, &name, &q) == nil {
-			figures = &q.Figures
+	var sum settingrules.Outcomes
+	if f := figures; f != nil {
+		sum = settingrules.Outcomes{Cancelled: f.Cancelled, Purged: f.Purged, Replaced: f.Superseded, Skipped: f.Skipped}
+	}
+	splitsPartitions := len(info.Partitions) > 0 && sum != settingrules.Outcomes{}
+	query := settingrules.OutcomesQuery{ByPartition: true}
+	if mayHideOutcomes(info.Counts) && (figures == nil || splitsPartitions) {
+		query.Generations = []uint32{info.Generation}
+	}
+	outcomes := make(map[uint32]settingrules.Outcomes)
+	for _, o := range askOutcomes(ctx, cl, topic, query) {
+		outcomes[o.Partition] = o
+		if figures == nil {
+			sum.Add(o)
 		}
 	}
-	var rare *settingrules.QueueContent
-	if f := figures; f != nil {
-		rare = &settingrules.QueueContent{Cancelled: f.Cancelled, Purged: f.Purged,
-			Replaced: f.Superseded, Skipped: f.Skipped}
+	for _, p := range info.Partitions {
+		byPartition = append(byPartition, splitCounts(p.Counts, outcomes[p.Partition]))
 	}
-	total = splitCounts(info.Counts, rare)
+	return splitCounts(info.Counts, sum), byPartition
+}
 
-	contents := make([]*settingrules.QueueContent, len(info.Partitions))
-	if total.HasRareOutcomes() {
-		contents = askContents(ctx, cl, topic, info.Spec.Name, info.Partitions)
+// CountsOfPage is CountsOf for all queues in a page of a list, with at most one request.
+func CountsOfPage(ctx context.Context, cl *client.Client, topic string, page []protocol.SubscriptionInfo,
+) (counts []QueueCounts) {
+	var query settingrules.OutcomesQuery
+	for i := range page {
+		if mayHideOutcomes(page[i].Counts) {
+			query.Generations = append(query.Generations, page[i].Generation)
+		}
 	}
-	for i, p := range info.Partitions {
-		byPartition = append(byPartition, splitCounts(p.Counts, contents[i]))
+	outcomes := make(map[uint32]settingrules.Outcomes)
+	for _, o := range askOutcomes(ctx, cl, topic, query) {
+		outcomes[o.Generation] = o
 	}
-	return total, byPartition
+	for i := range page {
+		counts = append(counts, splitCounts(page[i].Counts, outcomes[page[i].Generation]))
+	}
+	return counts
+}
+
+// askOutcomes returns nothing if the query names no queue, or gets no answer.
+func askOutcomes(ctx context.Context, cl *client.Client, topic string, query settingrules.OutcomesQuery,
+) []settingrules.Outcomes {
+	if len(query.Generations) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, outcomesTimeout)
+	defer cancel()
+	var reply settingrules.OutcomesReply
+	if raw.Of(cl).Ask(ctx, protocol.OpQueueOutcomes, topic, &query, &reply) != nil {
+		return nil
+	}
+	return reply.Items
 }
 
 func mayHideOutcomes(c protocol.QueueCounts) bool { return c.Expired > 0 || c.Filtered() > 0 }
 
-// splitCounts moves the rare outcomes out of the counts that include them. rare may be nil. It was read at another
-// moment than c, so no more is moved than c has, which keeps the sum.
-func splitCounts(c protocol.QueueCounts, rare *settingrules.QueueContent) QueueCounts {
+// splitCounts moves the rare outcomes out of the counts that include them. They were read at another moment than c,
+// so no more is moved than c has, which keeps the sum.
+func splitCounts(c protocol.QueueCounts, rare settingrules.Outcomes) QueueCounts {
 	out := QueueCounts{Accepted: c.Accepted, Ready: c.Ready, Leased: c.Leased, Retrying: c.Retrying,
 		Acked: c.Acked, Dead: c.Dead, Expired: c.Expired, Filtered: c.Filtered()}
-	if rare == nil {
-		return out
-	}
 	take := func(from *uint64, n uint64) uint64 {
 		n = min(n, *from)
 		*from -= n

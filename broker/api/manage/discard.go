@@ -1,7 +1,9 @@
 package manage
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -63,8 +65,7 @@ func PreviewQueueDeletion(ctx context.Context, cl *client.Client, topic, queue s
 	return d, err
 }
 
-// askDiscard returns the figures that a purge and a deletion share, and the sum of the partitions' contents. A
-// partition that gives no answer is Uncounted, and contributes the counts of the queue's description, if it is in that.
+// askDiscard returns the figures that a purge and a deletion share, and the sum of the partitions' contents.
 func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 ) (d Discard, sum settingrules.QueueContent, err error) {
 	info, err := cl.DescribeSubscription(ctx, topic, queue) // which also records the expiries that are due
@@ -76,12 +77,18 @@ func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 		return d, sum, err
 	}
 	d.Uncounted = max(0, len(described.Partitions)-len(info.Partitions))
-	for i, c := range askContents(ctx, cl, topic, queue, info.Partitions) {
-		if c == nil {
-			d.Uncounted++
-			counts := &info.Partitions[i].Counts
-			c = &settingrules.QueueContent{Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying}
-		}
+	query := settingrules.QueueContentQuery{Name: queue, Batches: true}
+	contents, errs := askContents(ctx, cl, topic, query, info.Partitions)
+	err = cmp.Or(errs...)
+	if awaitsUpgrade := errors.Is(err, protocol.Unsupported); awaitsUpgrade {
+		d.Uncounted = len(described.Partitions)
+		contents = make([]settingrules.QueueContent, 1)
+		contents[0], err = contentWithoutBatches(ctx, cl, topic, queue)
+	}
+	if err != nil {
+		return d, sum, err
+	}
+	for _, c := range contents {
 		d.Ready += c.Ready
 		d.Leased += c.Leased
 		d.Retrying += c.Retrying
@@ -92,21 +99,34 @@ func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 		sum.PurgedBatches += c.PurgedBatches
 	}
 	d.Held, d.Consumers = sum.Held, info.Consumers
-	return d, sum, ctx.Err()
+	return d, sum, nil
 }
 
-// askContents returns the content of a queue in each of the partitions, or nil where that gives no answer.
-func askContents(ctx context.Context, cl *client.Client, topic, queue string,
-	partitions []protocol.SubscriptionPartition) []*settingrules.QueueContent {
-	contents := make([]*settingrules.QueueContent, len(partitions))
+// contentWithoutBatches returns the content of all partitions of a queue, with requests that every release answers.
+// Held and unexamined messages can become ready at any time, so they are requested first, and none is missed.
+func contentWithoutBatches(ctx context.Context, cl *client.Client, topic, queue string,
+) (settingrules.QueueContent, error) {
+	var explained activity.Queue
+	name := protocol.SubscriptionName{Name: queue}
+	if err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionActivity, topic, &name, &explained); err != nil {
+		return settingrules.QueueContent{}, err
+	}
+	info, err := cl.DescribeSubscription(ctx, topic, queue)
+	counts, held := info.Counts, explained.Held()
+	return settingrules.QueueContent{Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
+		Unexamined: explained.Unexamined, Held: held.Messages, HeldMillis: uint64(held.Age.Milliseconds())}, err
+}
+
+// askContents sends the query to each of the partitions, and returns the answer or the error of each.
+func askContents(ctx context.Context, cl *client.Client, topic string, query settingrules.QueueContentQuery,
+	partitions []protocol.SubscriptionPartition) ([]settingrules.QueueContent, []error) {
+	contents, errs := make([]settingrules.QueueContent, len(partitions)), make([]error, len(partitions))
 	askEach(ctx, len(partitions), func(ctx context.Context, i int) {
-		var content settingrules.QueueContent
-		query := settingrules.QueueContentQuery{Partition: partitions[i].Partition, Name: queue}
-		if raw.Of(cl).Ask(ctx, protocol.OpQueueContent, topic, &query, &content) == nil {
-			contents[i] = &content
-		}
+		own := query
+		own.Partition = partitions[i].Partition
+		errs[i] = raw.Of(cl).Ask(ctx, protocol.OpQueueContent, topic, &own, &contents[i])
 	})
-	return contents
+	return contents, errs
 }
 
 func heldIn(c *settingrules.QueueContent) activity.Held {

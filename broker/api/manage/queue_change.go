@@ -77,13 +77,17 @@ func withUnreachedJobs(ctx context.Context, cl *client.Client, topic string,
 		return &queue
 	}
 	queue.Partitions = slices.Clone(queue.Partitions)
-	for i, content := range askContents(ctx, cl, topic, queue.Spec.Name, queue.Partitions) {
-		if content == nil {
-			continue
-		}
+	query := settingrules.QueueContentQuery{Name: queue.Spec.Name}
+	contents, errs := askContents(ctx, cl, topic, query, queue.Partitions)
+	for i, content := range contents {
+		p := &queue.Partitions[i]
+		counts := &p.Counts
 		// The replay may have reached some since the description, so its ready jobs are read again.
-		counts := &queue.Partitions[i].Counts
-		ready := max(counts.Ready, content.Ready+content.Unreached)
+		ready := content.Ready + content.Unreached
+		if errs[i] != nil { // any message from the floor on may be a waiting job
+			ready = p.End - min(p.End, p.Floor+counts.Leased+counts.Retrying)
+		}
+		ready = max(ready, counts.Ready)
 		queue.Counts.Ready += ready - counts.Ready
 		counts.Ready = ready
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Local executes a request on this node alone, which counts only the partitions it leads.
@@ -42,6 +43,7 @@ var merges = map[protocol.Opcode]func(*request) (Result, error){
 	protocol.OpSubscriptionCreate: (*request).subscriptionCreate,
 	protocol.OpSubscriptionShow:   (*request).subscriptionShow,
 	protocol.OpSubscriptionList:   (*request).subscriptionList,
+	protocol.OpQueueOutcomes:      partially(protocol.OpQueueOutcomes, (*request).queueOutcomes),
 
 	protocol.OpUnavailable:             (*request).unavailable,
 	protocol.OpSubscriptionShowPartial: partially(protocol.OpSubscriptionShow, (*request).subscriptionShow),
@@ -435,6 +437,21 @@ func (q *request) subscriptionShow() (Result, error) {
 		info.More, info.Partitions = true, info.Partitions[:protocol.MaxSubscriptionPartitions]
 	}
 	return result(&info, 0)
+}
+
+// queueOutcomes executes QUEUE_OUTCOMES by adding up the answers of the topic's leaders.
+func (q *request) queueOutcomes() (Result, error) {
+	shares, err := gather[settingrules.OutcomesReply](q, nil, q.sameArgs)
+	if err != nil {
+		return Result{}, err
+	}
+	var total settingrules.OutcomesReply
+	for _, s := range shares {
+		for _, item := range s.reply.Items {
+			total.Add(item)
+		}
+	}
+	return result(&total, 0)
 }
 
 // subscriptionCreate creates a queue on this node. The reply describes only the partitions that this node leads, so it

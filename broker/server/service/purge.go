@@ -23,7 +23,7 @@ var _ = serve(protocol.OpQueueContent, func(c *call, m *settingrules.QueueConten
 	if err != nil {
 		return nil, err
 	}
-	content, err := p.QueueContent(c.ctx, m.Name)
+	content, err := p.QueueContent(c.ctx, m.Name, m.Batches)
 	return &content, err
 })
 

@@ -83,6 +83,28 @@ func showSubscription(c *call, m *protocol.SubscriptionName) (Reply, error) {
 	return &info, nil
 }
 
+var _ = serve(protocol.OpQueueOutcomes, func(c *call, m *settingrules.OutcomesQuery) (Reply, error) {
+	if m.ByPartition && len(m.Generations) > 1 { // the reply might not fit in a frame
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "outcomes by partition need a single queue"}
+	}
+	parts, err := c.partitions(protocol.AllPartitions)
+	if err != nil {
+		return nil, err
+	}
+	var reply settingrules.OutcomesReply
+	for _, p := range parts {
+		for name, outcomes := range p.QueueOutcomes(m.Generations) {
+			if !m.ByPartition {
+				outcomes.Partition = protocol.AllPartitions
+			}
+			if c.may(protocol.RightDescribe, access.ResourceGroup, name) {
+				reply.Add(outcomes)
+			}
+		}
+	}
+	return &reply, nil
+})
+
 // subscription describes a subscription of the request's topic, in the partitions that this node leads.
 func (c *call) subscription(m *protocol.SubscriptionName) (t *broker.Topic, info protocol.SubscriptionInfo, err error) {
 	if err = protocol.ValidGroup(m.Name); err == nil {

@@ -71,6 +71,8 @@ func inspections() []inspection {
 		{protocol.OpCompactionExplain, adminTopic, new(settingrules.CompactionInquiry), new(settingrules.CompactionExplanation)},
 		{protocol.OpQueueContent, adminTopic, &settingrules.QueueContentQuery{Name: idleQueue}, new(settingrules.QueueContent)},
 		{protocol.OpLossPreview, adminTopic, &settingrules.LossQuery{Before: 10}, new(settingrules.Losses)},
+		{protocol.OpQueueOutcomes, adminTopic, &settingrules.OutcomesQuery{Generations: []uint32{1}},
+			new(settingrules.OutcomesReply)},
 		{protocol.OpDrain, "", new(adminwire.Drain), new(adminwire.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
 		{protocol.OpHealth, "", new(adminwire.Health), new(adminwire.HealthReply)},
