@@ -173,6 +173,7 @@ func (t topicHooks) FindLetterPage(ctx context.Context, name string, q *letters.
 		return letters.Page{}, nil
 	}
 	request := leaderRequest{Op: opLetterPage, Page: *q}
+	request.Page.Restored = t.restoredAt(q.Source.Partition)
 	if !begun {
 		request.Page.From = protocol.LetterPosition{}
 	}
@@ -181,6 +182,17 @@ func (t topicHooks) FindLetterPage(ctx context.Context, name string, q *letters.
 		reply.Page.More, reply.Page.Next = true, protocol.LetterPosition{Partition: candidates[i+1]}
 	}
 	return reply.Page, err
+}
+
+// restoredAt returns when partition n was restored into a running broker, in ns since 1970, or 0.
+func (t *Topic) restoredAt(n uint32) int64 {
+	if mt := t.meta.Load(); mt != nil && int(n) < len(mt.Partitions) {
+		return mt.Partitions[n].Restored
+	}
+	if r := t.restored; r != nil && int(n) < len(r.DyingEnds) {
+		return r.At
+	}
+	return 0
 }
 
 func (m *clusterNode) letters(t, source *Topic) letters.Topic {

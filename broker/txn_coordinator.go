@@ -70,11 +70,7 @@ func (t topicHooks) MayHaveTransactions() bool {
 	if _, exists := b.topics.get(txn.Topic); exists || b.damaged.reason(txn.Topic) != nil {
 		return true
 	}
-	restored := t.restored != nil
-	if mt := t.meta.Load(); mt != nil {
-		restored = mt.Partitions[0].Restored != 0
-	}
-	return restored
+	return t.restoredAt(0) != 0
 }
 
 // CheckTransactionTimeout refuses a timeout that a transactional producer asks for if it exceeds

@@ -64,9 +64,9 @@ func InitialPosition(pos protocol.Position) GroupOption {
 	}
 }
 
-// ResumeFrom makes a member read each partition from the offset that load returns. 0 is the start, but holds up
-// a partition in which the group has committed more. key is unique to the group and partition, and changes if the
-// topic is created again. load is called for each assigned partition and after each failed call of Work, and is
+// ResumeFrom makes Work read each partition from the offset that load returns; Batches refuses it. 0 is the start, but
+// holds up a partition in which the group has committed more. key is unique to the group and partition, and changes if
+// the topic is created again. load is called for each assigned partition and after each failed call, and is
 // retried if it fails. Store the offsets of GroupCallOf with your results; see docs/applications/groups.md.
 func ResumeFrom(load func(ctx context.Context, topic string, part uint32, key string) (uint64, error)) GroupOption {
 	return func(c *group.Config) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -348,4 +349,106 @@ func TestPartitionWaitsUntilTheBrokerNamesItsLetters(t *testing.T) {
 			s.requireCount(t, 3)
 		})
 	}
+}
+
+func TestMemberResumesOnceTheBrokerIsUpgraded(t *testing.T) {
+	for _, reconnects := range []bool{false, true} {
+		runSubtest(t, fmt.Sprint("reconnects ", reconnects), func(t *testing.T) {
+			b := testenv.Start(t)
+			c := b.Client()
+			topicOf(t, c, 1)
+			publishToT(t, c, "good")
+			b.Fail("GROUP_RESUME", 1_000_000, protocol.Unsupported)
+			s := newOffsetStore()
+			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load), client.SessionTimeout(time.Minute)), s.add)
+			testenv.Sleep(time.Second)
+			if !reconnects {
+				testenv.Sleep(time.Minute) // it is refused again
+			}
+			b.Fail("GROUP_RESUME", 1, protocol.Throttled) // this counts the question, which is then repeated
+			if reconnects {
+				b.DropConnections()
+				testenv.Sleep(10 * time.Second)
+			} else {
+				testenv.Sleep(time.Minute)
+			}
+			require.Zero(t, b.ToFail("GROUP_RESUME"))
+			publishToT(t, c, "good")
+			s.requireCount(t, 2)
+		})
+	}
+}
+
+func TestBatchesRefusesStoredOffsets(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		publishToT(t, c, "good")
+		var errs []error
+		for _, err := range joinGroup(t, c, client.ResumeFrom(newOffsetStore().load)).Batches(within(t)) {
+			require.ErrorIs(t, err, protocol.BadRequest)
+			errs = append(errs, err)
+		}
+		require.Len(t, errs, 1)
+		require.ErrorContains(t, errs[0], "Work")
+	})
+}
+
+func TestPublishedLetterNeitherHidesARecordNorReplacesItsLetter(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		publishToT(t, c, "good", "bad")
+		testenv.Sleep(time.Second)
+		for _, offset := range []string{"0", "1"} {
+			headers := []client.Header{
+				{Name: jobwire.HeaderOriginTopic, Value: []byte("t")},
+				{Name: jobwire.HeaderOriginPartition, Value: []byte("0")},
+				{Name: jobwire.HeaderOriginOffset, Value: []byte(offset)},
+				{Name: jobwire.HeaderOriginGroup, Value: []byte("g")},
+				{Name: jobwire.HeaderDeadAt, Value: []byte(time.Now().Format(time.RFC3339Nano))},
+			}
+			imitation := client.Message{Topic: "t.dlq", Partition: client.Partition(0), Headers: headers, Value: []byte("v")}
+			_, err := producer(t, c).Send(t.Context(), imitation)
+			require.NoError(t, err)
+		}
+		s := newOffsetStore()
+		startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.diesOnBad)
+		s.requireCount(t, 1)
+		info, err := c.DescribeTopic(t.Context(), "t.dlq")
+		require.NoError(t, err)
+		require.EqualValues(t, 3, info.Partitions[0].End)
+	})
+}
+
+func TestLettersAreFoundAndLoggedAfterTheirTopicHasGrown(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, log := loggedClient(t, 2)
+		one := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}
+		_, err := c.CreateTopic(t.Context(), "t.dlq", one, false)
+		require.NoError(t, err)
+		publish := func(values ...string) {
+			for _, value := range values {
+				m := client.Message{Topic: "t", Partition: client.Partition(1), Value: []byte(value)}
+				_, err := producer(t, c).Send(t.Context(), m)
+				require.NoError(t, err)
+			}
+		}
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		w := startGroupWork(t, g, s.diesOnBad)
+		publish("good", "bad")
+		s.requireCount(t, 1)
+		_, err = c.AlterTopic(t.Context(), "t.dlq", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+		require.NoError(t, err)
+		publish("bad", "good")
+		s.requireCount(t, 2)
+		require.NoError(t, w.stop())
+		info, err := c.DescribeTopic(t.Context(), "t.dlq")
+		require.NoError(t, err)
+		require.Equal(t, []uint64{1, 1}, []uint64{info.Partitions[0].End, info.Partitions[1].End})
+
+		s.goBack(strings.Replace(storedKey(t, c), "g/t/0/", "g/t/1/", 1), 1)
+		startGroupWork(t, g, s.add)
+		s.requireCount(t, 2)
+		require.Regexp(t, `WARN.*left out.*partition=t/1 records=2 first_offsets="\[1 2\]"`, log.String())
+	})
 }

@@ -605,7 +605,7 @@ func TestGroupResumesFromStoredOffsets(t *testing.T) {
 }
 
 func TestGroupStartsWhereItsAssignedHookSays(t *testing.T) {
-	for _, way := range []string{"commit", "seek", "ResumeFrom"} {
+	for _, way := range []string{"commit", "seek"} {
 		runSubtest(t, way, func(t *testing.T) {
 			c, _ := loggedClient(t, 1)
 			share(t, c, 1, 101)
@@ -624,12 +624,7 @@ func TestGroupStartsWhereItsAssignedHookSays(t *testing.T) {
 				}
 				results = append(results, err)
 			}
-			opts := []client.GroupOption{client.WithGroupHooks(client.GroupHooks{Assigned: assigned})}
-			if way == "ResumeFrom" {
-				load := func(context.Context, string, uint32, string) (uint64, error) { return 40, nil }
-				opts = append(opts, client.ResumeFrom(load))
-			}
-			g = joinGroup(t, c, opts...)
+			g = joinGroup(t, c, client.WithGroupHooks(client.GroupHooks{Assigned: assigned}))
 			for b, err := range g.Batches(within(t)) {
 				require.NoError(t, err)
 				require.EqualValues(t, 40, b.First())

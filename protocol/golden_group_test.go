@@ -46,7 +46,7 @@ func groupVectors() []vector {
 		{"group-resume", "the member is about to read from its stored offset",
 			call(OpGroupResume, 18, "orders", &GroupResume{2, "billing", 9, 100, LetterPosition{}})},
 		{"group-resume-reply", "offset 120 has a letter", response{Opcode: OpGroupResume, Correlation: 18,
-			Message: &GroupResumeReply{LogEpoch: 2, Intact: 100, Letters: []uint64{120}}}},
+			Message: &GroupResumeReply{LogEpoch: 2, Intact: 100, Latest: 100, Letters: []uint64{120}}}},
 		{"commit", "two partitions, under their epochs", call(OpCommit, 8, "orders", &Commit{"billing", []GroupStart{{0, 7, 123}, {3, 10, 5000}}})},
 		{"commit-reply", "all of it is durable", response{Opcode: OpCommit, Correlation: 8, Message: &SettleReply{}}},
 		{"commit-reply-refused", "item 1 is not applied", response{Opcode: OpCommit, Correlation: 8, Items: 1, Message: &SettleReply{[]SettleRefusal{{1, Fenced, "epoch 10, the newest is 11"}}}}},

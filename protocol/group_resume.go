@@ -26,7 +26,8 @@ type LetterPosition struct {
 //wire:message label=GROUP_RESUME reply
 type GroupResumeReply struct {
 	LogEpoch uint32
-	Intact   uint64         // the requested offset, or a lower one from which the log has lost records
+	Intact   uint64         // the requested offset, or a lower one from which the log may have lost records
+	Latest   uint64         // if intact is lower: the highest offset at which that loss can have begun
 	Letters  []uint64       `wire:"max=MaxResumeLetters"` // records from the offset on that have a letter, in any state
 	More     bool           // the search is not finished
 	Next     LetterPosition `wire:"prefix=next"` // if there is more
@@ -39,4 +40,5 @@ type ResumeRecord struct {
 	Group    string
 	LogEpoch uint32
 	Intact   uint64 // the lowest end at which a log epoch began since the group last resumed; 2^64 − 1 = none
+	Latest   uint64 // the end at which the newest of those epochs began; 2^64 − 1 = none
 }

@@ -1020,6 +1020,7 @@ func (m *GroupResumeReply) Decode(src []byte) error {
 func (m *GroupResumeReply) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
+	dst = binary.BigEndian.AppendUint64(dst, m.Latest)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Letters)))
 	for i := range m.Letters {
 		dst = binary.BigEndian.AppendUint64(dst, m.Letters[i])
@@ -1034,6 +1035,7 @@ func (m *GroupResumeReply) decode(r *cursor) {
 	*m = GroupResumeReply{}
 	m.LogEpoch = r.u32()
 	m.Intact = r.u64()
+	m.Latest = r.u64()
 	if n := r.count(MaxResumeLetters, 8); n > cap(m.Letters) {
 		m.Letters = make([]uint64, n)
 	} else {
@@ -1061,6 +1063,7 @@ func (m *ResumeRecord) appendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
+	dst = binary.BigEndian.AppendUint64(dst, m.Latest)
 	return dst
 }
 
@@ -1069,6 +1072,7 @@ func (m *ResumeRecord) decode(r *cursor) {
 	m.Group = r.str()
 	m.LogEpoch = r.u32()
 	m.Intact = r.u64()
+	m.Latest = r.u64()
 }
 
 const minSizeSetting = 10 // bytes, with empty strings and lists

@@ -188,3 +188,66 @@ func TestRunningMemberNoticesARestore(t *testing.T) {
 		l.requireNew(t, "c")
 	})
 }
+
+// The first restore loses nothing, but the second loses the record that says so.
+func TestAdviceAfterSeveralLogEpochsCoversTheRestoredEnd(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		testenv.Start(t).Stop() // its cleanup looks for leaked goroutines after those of the later brokers
+		s, l := standaloneSite(t, nil), new(offsetTable)
+		made(t, s.cl, "usage", partitions(1))
+		sent(t, s.cl, "usage", "a")
+		stop := l.work(t, s.cl, false)
+		l.requireNew(t, "a")
+		stop()
+
+		moved := standaloneFrom(t, archiveFile(s))
+		s.cl = moved.Client()
+		s.backUp = func() []byte {
+			archive, _, err := backUp(t, moved.Nodes[0].Disk, time.Now, false)
+			require.NoError(t, err)
+			return archive
+		}
+		sent(t, s.cl, "usage", "b", "c")
+		file := archiveFile(s)
+		sent(t, s.cl, "usage", "lost")
+		stop = l.work(t, s.cl, false)
+		l.requireNew(t, "b", "c", "lost")
+		stop()
+
+		cl := standaloneFrom(t, file).Client()
+		sent(t, cl, "usage", "d", "e")
+		defer l.work(t, cl, false)()
+		l.requireNew(t)
+		require.Regexp(t, "from 1 to 3; .* then seek the group", diagnosisOfTotals(t, cl))
+		l.store(3)
+		_, err := cl.SeekGroup(t.Context(), "totals", "usage", []protocol.OffsetsItem{{Position: protocol.At(3)}}, false)
+		require.NoError(t, err)
+		l.requireNew(t, "d", "e")
+	})
+}
+
+func TestOnlyOpenLettersOfRestoredRecordsOutlastATopicRestore(t *testing.T) {
+	onEachSite(t, func(s *site) {
+		t, l := s.T, new(offsetTable)
+		made(t, s.cl, "usage", partitions(1))
+		sent(t, s.cl, "usage", "a", "bad", "b", "bad")
+		archive := s.backUp()
+		sent(t, s.cl, "usage", "bad")
+		stop := l.work(t, s.cl, true)
+		l.requireNew(t, "a", "b")
+		stop()
+		g, err := s.cl.JoinGroup("totals", []string{"usage"})
+		require.NoError(t, err)
+		first := func(letter *client.Record) bool { return letter.Offset == 0 }
+		stats, err := g.Redrive(t.Context(), client.RedriveOptions{Filter: first})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, stats.Redriven) // its copy is lost with the topic
+
+		require.NoError(t, s.cl.DeleteTopic(t.Context(), "usage"))
+		s.restored(archive, "usage")
+		sent(t, s.cl, "usage", "new") // at the offset of the third letter
+		l.store(0)
+		defer l.work(t, s.cl, false)()
+		l.requireNew(t, "a", "bad", "b", "new")
+	})
+}

@@ -56,8 +56,8 @@ func (p *Core) ResumeGroup(ctx context.Context, m *protocol.GroupResume) (*proto
 	if _, err := p.partLog.Ready(); err != nil {
 		return nil, err
 	}
-	intact, err := p.Groups().Resume(ctx, m.Group, m.Epoch, m.Offset)
-	reply := &protocol.GroupResumeReply{LogEpoch: p.partLog.Epoch(), Intact: intact}
+	intact, latest, err := p.Groups().Resume(ctx, m.Group, m.Epoch, m.Offset)
+	reply := &protocol.GroupResumeReply{LogEpoch: p.partLog.Epoch(), Intact: intact, Latest: latest}
 	if err != nil || intact < m.Offset {
 		return reply, err
 	}

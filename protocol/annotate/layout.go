@@ -103,7 +103,7 @@ var PreludeFields = []DataField{
 	{"flags", 1, 0, "prelude flags", "which of the following fields are present"},
 	{"opcode", 2, 0, "control", "0 = messages, otherwise the kind of control record"},
 	{"producerID", 8, protocol.FlagProducer, "", "the batch's producer"},
-	{"producerEpoch", 2, protocol.FlagProducer, "", "a newer epoch fences the older ones"},
+	{"producerEpoch", 2, protocol.FlagProducer, "", "a newer epoch fences the older ones; 65,534 with producerID 0 in a dead letter that the broker wrote for a group"},
 	{"firstSequence", 4, protocol.FlagProducer, "", "sequence of the first record of the batch; each record takes one, modulo 2^32; with producerID and producerEpoch 0 in a delayed step of a flow, the generation of its queue"},
 	{"deliverAt", 8, protocol.FlagDeliverAt, "time", "not visible before; not 0. In a stored opaque frame without a ticket: the timestamp of a legacy producer"},
 	{"expireAt", 8, protocol.FlagExpireAt, "time", "queues do not deliver it after this time; not 0, and later than deliverAt if both are present"},

@@ -1398,7 +1398,8 @@ var Messages = []MessageSpec{
 	}},
 	{"GroupResumeReply", "has one page of the group's dead letters, unless the offset must not be used", []MessageField{
 		{"logEpoch", "u32", "", "", nil},
-		{"intact", "u64", "", "the requested offset, or a lower one from which the log has lost records", nil},
+		{"intact", "u64", "", "the requested offset, or a lower one from which the log may have lost records", nil},
+		{"latest", "u64", "", "if intact is lower: the highest offset at which that loss can have begun", nil},
 		{"letters", "list", "", "records from the offset on that have a letter, in any state", []MessageField{
 			{"item", "u64", "", "", nil},
 		}},
@@ -1410,6 +1411,7 @@ var Messages = []MessageSpec{
 		{"group", "str", "", "", nil},
 		{"logEpoch", "u32", "", "", nil},
 		{"intact", "u64", "", "the lowest end at which a log epoch began since the group last resumed; 2^64 − 1 = none", nil},
+		{"latest", "u64", "", "the end at which the newest of those epochs began; 2^64 − 1 = none", nil},
 	}},
 	{"SubscriptionRewind", "makes a queue of the topic in the key deliver its messages from a position again. With the flag preview, it changes nothing", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 (AllPartitions) = all", nil},

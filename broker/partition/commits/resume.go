@@ -12,41 +12,44 @@ import (
 // A group that stores its offsets elsewhere is not rolled back with the log. After a restore or a lost suffix, its
 // offset may therefore lie among new records that reuse the offsets of lost ones. A RESUME record says in which log
 // epoch such a group last resumed. When the log opens in another, a second record notes where it ends. Every member
-// resumes before it reads in a new epoch, so a stored offset beyond that end can only stem from lost records.
+// resumes before it reads in a new epoch, so a stored offset beyond that end can only stem from lost records, or from
+// a resume whose own record was lost.
 //
 // Only GROUP_RESUME writes a group's first record, so there is none below the metadata level of that request.
 
-// Resume returns the offset from which the log has lost records that a group has passed, or stored if it has lost none.
-// In that case the group may store any offset of the present log epoch.
+// Resume returns the lowest and the highest offset from which the log can have lost records that a group has passed.
+// They differ if several epochs have begun, because any of them may be the one with the loss. Both are stored if the
+// log has lost none. In that case the group may store any offset of the present log epoch.
 //
 // Durability: that is committed. Errors: protocol.Fenced unless epoch is the newest; those of the log.
-func (c *Groups) Resume(ctx context.Context, group string, epoch uint32, stored uint64) (intact uint64, err error) {
-	intact, index, err := c.resume(group, epoch, stored)
+func (c *Groups) Resume(ctx context.Context, group string, epoch uint32, stored uint64) (low, high uint64, err error) {
+	r, index, err := c.resume(group, epoch, stored)
 	if err != nil {
-		return 0, c.partLog.At(err)
+		return 0, 0, c.partLog.At(err)
 	}
-	return intact, c.partLog.AwaitCommit(ctx, index)
+	return min(r.Intact, stored), min(r.Latest, stored), c.partLog.AwaitCommit(ctx, index)
 }
 
-func (c *Groups) resume(group string, epoch uint32, stored uint64) (intact, index uint64, err error) {
+// resume returns the group's record after the request, and an index whose commit covers it.
+func (c *Groups) resume(group string, epoch uint32, stored uint64) (r protocol.ResumeRecord, index uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, err := c.enter(group, epoch); err != nil {
-		return 0, 0, err
+		return r, 0, err
 	}
 	last, known := c.resumed[group]
 	if known && last.Intact < stored {
-		return last.Intact, c.index, nil
+		return last, c.index, nil
 	}
-	now := protocol.ResumeRecord{Group: group, LogEpoch: c.partLog.Epoch(), Intact: protocol.NoStop}
-	if last != now {
-		c.out = appendResume(c.out[:0], now)
+	r = protocol.ResumeRecord{Group: group, LogEpoch: c.partLog.Epoch(), Intact: protocol.NoStop, Latest: protocol.NoStop}
+	if last != r {
+		c.out = appendResume(c.out[:0], r)
 		if _, err := c.append(); err != nil {
-			return 0, 0, err
+			return r, 0, err
 		}
-		c.setResumed(now)
+		c.setResumed(r)
 	}
-	return stored, c.index, nil
+	return r, c.index, nil
 }
 
 // NoteLogEpoch is called before the partition takes requests, with the offset at which its log ended when it opened.
@@ -57,7 +60,7 @@ func (c *Groups) NoteLogEpoch(end uint64) {
 	c.out = c.out[:0]
 	for _, group := range slices.Sorted(maps.Keys(c.resumed)) {
 		if r := c.resumed[group]; r.LogEpoch != epoch {
-			r.LogEpoch, r.Intact = epoch, min(r.Intact, end)
+			r.LogEpoch, r.Intact, r.Latest = epoch, min(r.Intact, end), end
 			c.setResumed(r)
 			c.out = appendResume(c.out, r)
 		}
@@ -72,7 +75,7 @@ func (c *Groups) NoteLogEpoch(end uint64) {
 func (c *Commits) vouch(group string, to uint64) (r protocol.ResumeRecord, changed bool) {
 	r, known := c.resumed[group]
 	changed = known && r.Intact < to
-	r.Intact = to
+	r.Intact, r.Latest = to, max(r.Latest, to)
 	return r, changed
 }
 

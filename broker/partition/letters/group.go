@@ -33,16 +33,17 @@ func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter, 
 			Detail: fmt.Sprintf("topic %s holds dead letters, and has no dead-letter topic", topic),
 			Hint:   "return nil from the handler to skip the record"}
 	}
-	to, err := s.host.Target(ctx, target)
-	if err != nil {
-		return err
-	}
-	// A request that timed out may still be running when its repeat arrives.
+	// A request that timed out may still be running when its repeat arrives, or when its member asks for the letters.
+	// So the turn also covers the creation of the topic, which never waits for a turn itself.
 	if err := s.groupTurn.LockUnlessDone(ctx); err != nil {
 		return err
 	}
 	defer s.groupTurn.Unlock()
 	if err := owns(); err != nil { // the next owner may have listed the letters already
+		return err
+	}
+	to, err := s.host.Target(ctx, target)
+	if err != nil {
 		return err
 	}
 	sender := queueSender{s, s.sourceOf(m.Group), to}

@@ -1,6 +1,7 @@
 package letters
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -21,6 +22,9 @@ type PageQuery struct {
 	First  uint64                  // in the source partition
 	Since  int64                   // no such letter was appended earlier, in ns since 1970
 	From   protocol.LetterPosition // the search has covered what lies before
+
+	// Restored is when the source was restored from a backup, in ns since 1970, or 0.
+	Restored int64 `json:",omitempty"`
 }
 
 // Page is the result of a search that has read about logread.SearchBytes at most.
@@ -61,6 +65,7 @@ func (s *Sender) ListForGroup(ctx context.Context, m *protocol.GroupResume, repl
 	}
 	for _, letter := range page.Letters {
 		// A letter that is older than the record belongs to a deleted topic of this name, or to a lost record.
+		// That covers every offset from the end of a restored log on, whose records were appended after the restore.
 		newer, err := log.SeekTime(letter.DeadAt + 1)
 		if err != nil {
 			return err
@@ -90,6 +95,8 @@ func (r *Receiver) FindPage(ctx context.Context, q *PageQuery) (page Page, err e
 	}
 	from = max(from, q.From.Offset)
 	left := logread.SearchBytes
+	origins := originReader{source: &q.Source, frames: log.FrameReader()}
+	defer origins.frames.Close()
 	err = logread.ScanRecordsUntil(log, from, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) bool {
 		if letter.Offset < from { // its frame began earlier
 			return false
@@ -99,11 +106,17 @@ func (r *Receiver) FindPage(ctx context.Context, q *PageQuery) (page Page, err e
 			return true
 		}
 		left -= logread.SearchCost(letter)
-		if offset, mine := q.Source.Offset(letter.Headers); mine && offset >= q.First {
-			died, _ := deadAt(letter.Headers) // a letter without a time is older than any record
+		offset, mine := origins.offset(letter)
+		if !mine || offset < q.First {
+			return false
+		}
+		died, _ := deadAt(letter.Headers) // a letter without a time is older than any record
+		died = min(died, int64(letter.Timestamp)+int64(clockSlack))
+		// Its redriven copy may have gone to the replaced topic, and then only the restored record is left.
+		if outdated := died < q.Restored && r.host.Settled(letter.Offset); !outdated {
 			page.Letters = append(page.Letters, FoundLetter{Offset: offset, DeadAt: died})
 		}
 		return false
 	})
-	return page, err
+	return page, cmp.Or(err, origins.err)
 }

@@ -1,6 +1,7 @@
 package letters
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
@@ -66,18 +67,39 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
+	origins := originReader{source: &q.Source, frames: log.FrameReader()}
+	defer origins.frames.Close()
 	match := func(letter *protocol.Record) bool {
-		if offset, mine := q.Source.Offset(letter.Headers); mine && wanted[offset] && !r.predates(q, offset, letter) {
+		if offset, mine := origins.offset(letter); mine && wanted[offset] && !r.predates(q, offset, letter) {
 			found, wanted[offset] = append(found, offset), false
 		}
 		return len(found) > 0
 	}
 	if q.Newest {
 		err = logread.ScanNewestRecords(ctx, log, logread.Range{From: q.From, To: end}, match)
-		return found, err
+		return found, cmp.Or(err, origins.err)
 	}
 	err = logread.ScanRecords(log, q.From, end, r.log.HandOverUnlessLost, func(l *protocol.Record) { match(l) })
-	return found, err
+	return found, cmp.Or(err, origins.err)
+}
+
+// originReader recognizes the letters of a source during one search.
+type originReader struct {
+	source *LetterSource
+	frames *storage.FrameReader
+	err    error // the first; it voids the search
+}
+
+// offset is LetterSource.Offset for a stored letter. A group leaves out the records that have letters, and whoever may
+// write to this topic can publish any headers. So a group's letter must also have the broker's mark.
+func (o *originReader) offset(letter *protocol.Record) (offset uint64, mine bool) {
+	offset, mine = o.source.Offset(letter.Headers)
+	if !mine || !o.source.isGroup() {
+		return offset, mine
+	}
+	frame, err := o.frames.Excerpt(letter.Offset)
+	o.err = cmp.Or(o.err, err)
+	return offset, err == nil && frame.IsGroupLetter()
 }
 
 // committed returns the log and its written end, once that is committed.

@@ -249,6 +249,9 @@ func (s *queueSender) compose(dying []queue.Dying) (frames []byte, n int, err er
 				batch.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
 			}
 		}
+		if s.source.isGroup() {
+			batch.Prelude.MarkGroupLetter()
+		}
 		if err := batch.Add(rec.Key, rec.Value, rec.Headers); err != nil {
 			return nil, 0, err
 		}

@@ -231,13 +231,12 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		loadWait := m.loadOffsets(ctx)
 		b, wait, err := m.pop()
 		if err != nil {
 			return nil, err
 		}
 		if b == nil {
-			m.awaitAvailable(ctx, sooner(wait, loadWait))
+			m.awaitAvailable(ctx, wait)
 			continue
 		}
 		if err := m.beginBatch(b); err != nil {

@@ -79,6 +79,7 @@ type claim struct {
 
 	failure *failure // guarded by the member's mu; nil = no record holds it up
 	view    logView  // guarded by the member's mu; of the last inquiry
+	askedAt int64    // guarded by the member's mu; when that was concluded
 
 	// guarded by the member's mu; see Input
 	inTransaction bool   // an open transaction has consumed records
@@ -398,7 +399,7 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 		return
 	}
 	m.mu.Lock()
-	if c.sub == sub && m.leaveUnknownLog(c, logView{conn, reply.Epoch}) {
+	if c.sub == sub && m.leaveUnknownLog(c, conn, reply.Epoch) {
 		m.mu.Unlock()
 		return
 	}

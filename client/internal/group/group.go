@@ -89,6 +89,11 @@ func Batches(ctx context.Context, peer *wire.Peer, cfg *Config, entered, left fu
 			yield(nil, err)
 			return
 		}
+		if cfg.Load != nil { // a batch could not leave out dead letters
+			yield(nil, &protocol.Error{Code: protocol.BadRequest, Detail: "Batches cannot be used with ResumeFrom",
+				Hint: "call Group.Work instead"})
+			return
+		}
 		m := start(peer, cfg)
 		entered(m)
 		defer left(m)

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,14 +18,18 @@ import (
 // whose offsets are now those of others? And which records from there on are dead letters of the group, and so count
 // only as their redriven copies? Only a claim's owner adds letters, so the answer holds until the claim moves again.
 
-// maxInquiries bounds a member's unanswered GROUP_RESUME requests.
-const maxInquiries = 16
+const (
+	maxInquiries     = 16               // a member's unanswered GROUP_RESUME requests
+	maxLoggedLetters = 20               // offsets in the log line of one inquiry
+	upgradePause     = 30 * time.Second // between inquiries that the broker refuses until its upgrade is complete
+)
 
 // logView identifies the log of which the broker has spoken. A restore can repeat an epoch that a crash has used, but
-// it ends every connection. The zero value stands for a broker that cannot be asked.
+// it ends every connection. The zero value stands for a test double, which is never asked.
 type logView struct {
-	conn  *wire.Conn
-	epoch uint32
+	conn    *wire.Conn
+	epoch   uint32
+	refused bool // the broker cannot be asked yet, so the epoch is unknown
 }
 
 // inquiry asks about one stored offset. It has its own goroutine, so that a partition without a leader delays no other.
@@ -35,6 +41,7 @@ type inquiry struct {
 
 	view    logView
 	intact  uint64   // below offset if the log has lost records
+	latest  uint64   // the loss began between intact and this
 	letters []uint64 // ascending
 	err     error
 }
@@ -43,8 +50,20 @@ type inquiry struct {
 func (m *Member) needsInquiry(c *claim, offset uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	forWork := m.inquiries != nil
-	return forWork && (c.unplaced || offset != c.stored || c.trouble.letterInDoubt)
+	return c.unplaced || offset != c.stored || c.trouble.letterInDoubt || c.view.refused
+}
+
+// repeatRefusedInquiries makes the loop ask again for the claims that began during an upgrade. Until the broker has
+// answered, it keeps no record by which it would notice a loss.
+func (m *Member) repeatRefusedInquiries(now int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, c := range m.order {
+		if c.view.refused && !c.loadDue && now-c.askedAt >= int64(upgradePause) {
+			c.loadDue = true
+			concurrent.Wake(m.available)
+		}
+	}
 }
 
 // inquire runs q, and wakes the loop.
@@ -68,7 +87,8 @@ func (m *Member) inquire(c *claim, q *inquiry) {
 			q.view, q.letters, msg.From = view, nil, protocol.LetterPosition{}
 			continue
 		}
-		q.view, q.intact, q.letters = view, reply.Intact, append(q.letters, reply.Letters...)
+		q.view, q.intact, q.latest = view, reply.Intact, reply.Latest
+		q.letters = append(q.letters, reply.Letters...)
 		if !reply.More {
 			slices.Sort(q.letters)
 			return
@@ -88,11 +108,11 @@ func (m *Member) askToResume(topic string, msg *protocol.GroupResume) (protocol.
 	for giveUpAt := m.now() + int64(letterPatience); ; {
 		conn, payload, err := m.request(ctx, protocol.OpGroupResume, topic, msg.AppendTo(nil))
 		if errors.Is(err, protocol.Unsupported) { // such a broker stores no letters of groups either
-			return reply, logView{}, nil
+			return reply, logView{conn: conn, refused: conn != nil}, nil
 		}
 		if err == nil {
 			err = reply.Decode(payload)
-			return reply, logView{conn, reply.LogEpoch}, err
+			return reply, logView{conn: conn, epoch: reply.LogEpoch}, err
 		}
 		if !wire.Retriable(err) || m.now() >= giveUpAt || !m.peer.Pause(ctx, backoff.Next()) {
 			return reply, logView{}, err
@@ -111,9 +131,11 @@ func (m *Member) conclude(c *claim) (offset uint64, err error) {
 		return 0, &refusal{offset: q.offset, reason: reason}
 	}
 	if q.intact < q.offset {
-		reason := fmt.Sprintf("%d is stored, but the log was restored or cut at %d; store %d under the key %s",
-			q.offset, q.intact, q.intact, c.key)
-		return 0, &refusal{offset: q.offset, reason: reason}
+		return 0, &refusal{offset: q.offset, reason: q.describeLoss(c.key)}
+	}
+	if n := len(q.letters); n > 0 {
+		queue.VisibleLog(m.peer).Warn("millrace: records that have dead letters of the group are left out",
+			"group", m.cfg.Group, "partition", c.name(), "records", n, "first_offsets", q.letters[:min(n, maxLoggedLetters)])
 	}
 	_, letterArrived := slices.BinarySearch(q.letters, c.trouble.offset)
 	m.mu.Lock()
@@ -121,13 +143,25 @@ func (m *Member) conclude(c *claim) (offset uint64, err error) {
 	// Reading begins again if what was read ahead may be of another log, or if its first record has a letter after all.
 	c.unplaced = c.unplaced || c.view != q.view || c.trouble.letterInDoubt && letterArrived
 	c.view, c.letters, c.trouble.letterInDoubt = q.view, q.letters, false
+	c.askedAt = m.now()
 	return q.offset, nil
+}
+
+// describeLoss says what to store under a key. Too low an offset counts records twice, so in doubt it names a range.
+func (q *inquiry) describeLoss(key string) string {
+	if q.latest == q.intact {
+		return fmt.Sprintf("%d is stored, but the log was restored or cut at %d; store %d under the key %s",
+			q.offset, q.intact, q.intact, key)
+	}
+	return fmt.Sprintf("%d is stored, but the log may have been restored or cut at an offset from %d to %d; "+
+		"store that offset under the key %s, then seek the group to it", q.offset, q.intact, q.latest, key)
 }
 
 // leaveUnknownLog ends a new subscription to another log than that of the claim's last inquiry, and makes the loop load
 // the offset again. It reports whether it did. The caller holds mu.
-func (m *Member) leaveUnknownLog(c *claim, view logView) bool {
-	if c.view.conn == nil || c.view == view {
+func (m *Member) leaveUnknownLog(c *claim, conn *wire.Conn, epoch uint32) bool {
+	sameLog := c.view.conn == conn && (c.view.refused || c.view.epoch == epoch)
+	if c.view.conn == nil || sameLog {
 		return false
 	}
 	m.stale = append(m.stale, m.stop(c))

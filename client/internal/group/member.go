@@ -76,7 +76,7 @@ type Member struct {
 	skippedTo uint64              // end of that damage
 	loads     pacer               // of the calls of Config.Load
 	beyondEnd map[string]*refusal // by key; it outlasts a claim, and has at most one entry for each partition
-	inquiries chan struct{}       // has a token for each unanswered GROUP_RESUME; nil outside Work
+	inquiries chan struct{}       // has a token for each unanswered GROUP_RESUME
 	warned    bool                // the warning about an untouched batch was logged
 
 	// guarded by mu
@@ -139,6 +139,7 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 	}
 	m.idle.L = &m.mu
 	m.loads, m.beyondEnd = newPacer(), make(map[string]*refusal)
+	m.inquiries = make(chan struct{}, maxInquiries)
 	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(firstSession.Milliseconds())
 	m.life, m.end = context.WithCancel(peer.Life)
 	go m.run()
@@ -439,6 +440,7 @@ func (m *Member) step() (due int64) {
 	heartbeatDue := now >= m.heartbeatAt
 	if heartbeatDue {
 		m.sendHeartbeat(now)
+		m.repeatRefusedInquiries(now)
 	}
 	m.reportFailures(now, heartbeatDue)
 	// Check the heartbeats: the broker may have answered none for a whole session, or refused one.

@@ -99,7 +99,6 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, handler Handler, en
 	paced := *cfg
 	paced.commitPause = commitPause
 	m := start(peer, &paced)
-	m.inquiries = make(chan struct{}, maxInquiries)
 	entered(m)
 	defer left(m)
 	defer m.shutdown()
