@@ -16,7 +16,7 @@ type withContent[T any] struct {
 // appendTo appends the message as one JSON object. It encodes the fields, and replaces their closing brace with the
 // content.
 func (w *withContent[T]) appendTo(out *messageLines) error {
-	fields, err := json.Marshal(w.fields)
+	fields, err := json.Marshal(&w.fields) // a value would be copied to the heap twice
 	out.text = append(out.text, fields...)
 	if err == nil && w.content.size() > 0 {
 		out.text[len(out.text)-1] = ','

@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -40,5 +41,33 @@ func TestJobsThatFailTogetherAreReadTogether(t *testing.T) {
 		require.Len(t, strings.Fields(leased.get("messages.*.receipt")), jobs)
 		bytes, _ := measure(func() { a.ok("POST"+q+"/nack", leased.receipts()) })
 		require.Less(t, bytes/jobs, 300)
+	})
+}
+
+func TestAllocationsForEachJob(t *testing.T) {
+	const jobs = 500
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.publishPadded("", 0, 2*jobs+1)
+		a.ok("POST" + q + "/receive?wait=1s")
+		// AllocsPerRun calls the function twice, and counts the second call.
+		each := func(work func()) float64 { return testing.AllocsPerRun(1, work) / jobs }
+
+		var leased []reply
+		receiving := each(func() { leased = append(leased, a.ok(fmt.Sprint("POST", q, "/receive?max=", jobs))) })
+		settleAll := func(r reply) string {
+			var items []string
+			for receipt := range strings.FieldsSeq(r.get("messages.*.receipt")) {
+				items = append(items, `{"action":"ack","receipt":"`+receipt+`"}`)
+			}
+			require.Len(t, items, jobs)
+			return `{"items":[` + strings.Join(items, ",") + `]}`
+		}
+		bodies := []string{settleAll(leased[0]), settleAll(leased[1])}
+		settling := each(func() {
+			a.ok("POST"+q+"/settle", bodies[0])
+			bodies = bodies[1:]
+		})
+		require.Less(t, receiving+settling, 16.0)
 	})
 }

@@ -27,6 +27,8 @@ type leasedMessage struct {
 
 	FilterHeader string `json:"filter_header,omitzero" doc:"Only if a name occurs twice in headers: the name that the queue's filter reads. The filter uses its first value."`
 	message
+
+	receipt lease.Receipt
 }
 
 type received struct {
@@ -38,10 +40,10 @@ func (r received) visibility() time.Duration {
 	return time.Duration(r.Visibility * float64(time.Second))
 }
 
-func (r received) receipts(q lease.Queue) []lease.Receipt {
+func (r received) receipts() []lease.Receipt {
 	list := make([]lease.Receipt, len(r.Messages))
 	for i := range list {
-		list[i], _ = lease.DecodeReceipt(q, r.Messages[i].fields.Receipt) // Encode made it
+		list[i] = r.Messages[i].fields.receipt
 	}
 	return list
 }
@@ -59,8 +61,10 @@ type receiveResponse struct {
 func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
 	content, err := r.holdContentWith(m.Record, keepDelivered)
 	r.size, r.dropped = r.size+content.size(), cmp.Or(r.dropped, err)
-	return withContent[leasedMessage]{leasedMessage{m.Receipt.Encode(r.queue), m.Attempt, r.filterHeaderOf(r.queue, m.Record.Headers),
-		message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}}, content}
+	place := message{r.queue.Topic, m.Receipt.Partition, m.Receipt.Offset, instant(m.Record.Timestamp), laneText(m.Lane)}
+	filterHeader := r.filterHeaderOf(r.queue, m.Record.Headers)
+	fields := leasedMessage{m.Receipt.Encode(r.queue), m.Attempt, filterHeader, place, m.Receipt}
+	return withContent[leasedMessage]{fields, content}
 }
 
 func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.share.ReplyFull(r.size) }
@@ -112,7 +116,7 @@ func (in *receiveInput) leaseWithRoom(x *exchange, s *session) (received, error)
 // released without using an attempt. On a standalone broker, the jobs of a named worker are also tracked, so that a
 // shutdown can wait for them.
 func (in *receiveInput) handOut(x *exchange, s *session, leased received, send func() (written bool)) {
-	receipts := leased.receipts(in.name())
+	receipts := leased.receipts()
 	if standalone := x.options.Logins == nil; standalone && in.Consumer != "" {
 		x.jobs.add(receipts, leased.visibility())
 	}

@@ -154,13 +154,14 @@ func (in *settleBatchInput) settle(ctx context.Context, x *exchange, s *session,
 	out := settledBatch{Results: make([]settleResult, len(in.Items))}
 	// Sort the items into two lists: plain settlements (receipts and items), and acks that need a transaction (endings).
 	// plainIndexes and endingIndexes give their positions in the request.
-	var plainIndexes []int
-	var receipts []lease.Receipt
-	var items []protocol.SettleItem
+	plainIndexes := make([]int, 0, len(in.Items))
+	receipts := make([]lease.Receipt, 0, len(in.Items))
+	items := make([]protocol.SettleItem, 0, len(in.Items))
 	var endingIndexes []int
 	var endings []jobEnding
+	var one settlement // decoding moves it to the heap, so the items share it
 	for i, text := range in.Items {
-		var one settlement
+		one = settlement{}
 		receipt, item, err := in.parse(text, &one)
 		var plan flow.Plan
 		if err == nil && one.needsTransaction() {

@@ -58,7 +58,7 @@ func (n *nextMessages) leaseEarly() {
 		return
 	}
 	n.early = next
-	n.keep = x.receiver.ReleaseIfDelayed(x.r.Context(), n.s, n.in.name(), next.receipts(n.in.name()), next.visibility())
+	n.keep = x.receiver.ReleaseIfDelayed(x.r.Context(), n.s, n.in.name(), next.receipts(), next.visibility())
 }
 
 // respond ends the response with the results of the settlements. Unless the next messages were sent ahead, it includes

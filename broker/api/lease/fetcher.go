@@ -55,6 +55,7 @@ type fetcher struct {
 	*receive
 	consumer uint64
 	encode   func(Message) // adds a message to the response
+	expect   func(n int)   // makes room for n more
 	full     func() bool   // Response.Full
 
 	picker    picker
@@ -262,6 +263,7 @@ func (f *fetcher) fail(part *partition, err error) {
 func (f *fetcher) handleGrants(part *partition, d *native.Delivery) {
 	sub, grants := f.subs[part.number], d.Grants
 	sub.arrived = grants[len(grants)-1]
+	f.makeRoom(grants)
 	hasRoom := func() bool {
 		f.checkFull()
 		return f.picker.accepts(part)
@@ -293,6 +295,20 @@ func (f *fetcher) handleGrants(part *partition, d *native.Delivery) {
 		f.surplus = append(f.surplus, span{Receipt: Receipt{uint32(part.number), f.consumer, g.Lease, g.Base, Origin{}}, records: g.Records})
 		f.picker.close()
 	}
+}
+
+// makeRoom grows the lists of the response once for all messages of a delivery.
+func (f *fetcher) makeRoom(grants []protocol.Grant) {
+	if f.picker.closed {
+		return
+	}
+	n := 0
+	for _, g := range grants {
+		n += int(g.Records)
+	}
+	n = min(n, f.Max)
+	f.expect(n)
+	f.taken = slices.Grow(f.taken, n)
 }
 
 // accept adds a message to the response. Its lease began no earlier than asked.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/native"
@@ -156,6 +157,7 @@ func fetch[M any](ctx context.Context, r *receive, out Response[M]) ([]M, error)
 	var messages []M
 	f := &fetcher{receive: r, consumer: newConsumer(), inbox: native.NewInbox(), subs: map[int]*subscription{}, full: out.Full}
 	f.encode = func(m Message) { messages = append(messages, out.Encode(m)) }
+	f.expect = func(n int) { messages = slices.Grow(messages, n) }
 	f.inbox.Reserve = r.Reserve
 	r.queueVisibility = 0 // the new subscriptions tell the current setting
 	err := f.collect(ctx)

@@ -37,9 +37,14 @@ const (
 	lateReceipt  = plainReceipt + 12
 )
 
+var receiptEncoding = base64.RawURLEncoding.Strict()
+
 // checksum binds a receipt to its queue and detects copying errors.
 func (q Queue) checksum(fields []byte) uint32 {
-	return crc32.Update(crc32.ChecksumIEEE([]byte(q.Topic+"/"+q.Name)), crc32.IEEETable, fields)
+	// The input of package crc32 moves to the heap. With one copy of it, the callers' buffers stay on their stacks.
+	text := make([]byte, 0, len(q.Topic)+len("/")+len(q.Name)+len(fields))
+	text = append(append(append(text, q.Topic...), '/'), q.Name...)
+	return crc32.ChecksumIEEE(append(text, fields...))
 }
 
 // Encode returns the receipt as text.
@@ -53,12 +58,13 @@ func (r Receipt) Encode(q Queue) string {
 			b = binary.BigEndian.AppendUint32(b, n)
 		}
 	}
-	return base64.RawURLEncoding.EncodeToString(binary.BigEndian.AppendUint32(b, q.checksum(b)))
+	b = binary.BigEndian.AppendUint32(b, q.checksum(b))
+	return string(receiptEncoding.AppendEncode(make([]byte, 0, 2*lateReceipt), b))
 }
 
 // DecodeReceipt is the reverse of Encode. ok is false if text is no receipt of q.
 func DecodeReceipt(q Queue, text string) (r Receipt, ok bool) {
-	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
+	b, err := receiptEncoding.AppendDecode(make([]byte, 0, lateReceipt), []byte(text))
 	u32, u64 := binary.BigEndian.Uint32, binary.BigEndian.Uint64
 	if n := len(b); err != nil || n != plainReceipt && n != lateReceipt || u32(b[n-4:]) != q.checksum(b[:n-4]) {
 		return r, false
