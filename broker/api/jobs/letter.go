@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/manage"
@@ -39,9 +40,13 @@ type Letter struct {
 // LetterOf reads the headers of a dead letter.
 func LetterOf(r *client.Record) Letter {
 	facts, own := jobwire.SplitDeadLetterHeaders(r.Headers)
+	var texts strings.Builder // one allocation for all fields
+	texts.Grow(len(facts))
 	text := func(name string) string {
 		v, _ := facts.Get(name)
-		return string(v)
+		start := texts.Len()
+		texts.Write(v)
+		return texts.String()[start:]
 	}
 	number := func(name string) uint64 {
 		n, err := strconv.ParseUint(text(name), 10, 64)

@@ -149,14 +149,15 @@ func (s LetterSelection) Examine(ctx context.Context, from protocol.Address, tak
 // listing all.
 func (s LetterSelection) examinePartition(ctx context.Context, topic string, partition uint32, from uint64, take func(*Letter) error) error {
 	var offsets []uint64
+	var letter Letter // take moves it to the heap, so the letters share it
 	// read reads the letters at the collected offsets, passes them to take, and empties the list.
 	read := func() error {
 		err := ReadAt(ctx, s.Client, topic, partition, offsets, func(_ int, r *client.Record) error {
 			if r == nil {
 				return nil
 			}
-			d := LetterOf(r)
-			return take(&d)
+			letter = LetterOf(r)
+			return take(&letter)
 		})
 		offsets = offsets[:0]
 		return err

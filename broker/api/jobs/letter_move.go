@@ -85,8 +85,9 @@ func (t *LetterTally) Move(ctx context.Context, redrive bool, o client.RedriveOp
 			continue
 		}
 		o.Limit = min(c.letters, left)
+		var d Letter // Match moves it to the heap, so the letters share it
 		o.Filter = func(r *client.Record) bool {
-			d := LetterOf(r)
+			d = LetterOf(r)
 			if !c.has(&d) || !s.Only.allow(d.Address) || !s.Match(&d) {
 				return false
 			}
