@@ -4,6 +4,7 @@ package recordjson
 
 import (
 	"encoding/base64"
+	"encoding/binary"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -76,12 +77,28 @@ var isPlain = func() (table [256]bool) {
 	return table
 }()
 
+// plainWords returns the length of a prefix of s whose bytes are all plain. It examines eight at a time.
+func plainWords(s []byte) (n int) {
+	const ones = 0x0101010101010101
+	for ; n+8 <= len(s); n += 8 {
+		word := binary.LittleEndian.Uint64(s[n:])
+		// Subtracting sets the top bit of a byte that is too small, and XOR turns a sought byte into 0.
+		control := word - ones*' '
+		quote := (word ^ ones*'"') - ones
+		backslash := (word ^ ones*'\\') - ones
+		if (word|control|quote|backslash)&(ones*utf8.RuneSelf) != 0 {
+			break
+		}
+	}
+	return n
+}
+
 // AppendString appends UTF-8 as a JSON string. Other bytes become U+FFFD.
 func AppendString(dst, s []byte) []byte {
 	const hex = "0123456789abcdef"
 	dst = append(dst, '"')
 	from := 0
-	for i := 0; i < len(s); {
+	for i := plainWords(s); i < len(s); {
 		c := s[i]
 		if isPlain[c] {
 			i++
