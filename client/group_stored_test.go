@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -450,5 +451,34 @@ func TestLettersAreFoundAndLoggedAfterTheirTopicHasGrown(t *testing.T) {
 		startGroupWork(t, g, s.add)
 		s.requireCount(t, 2)
 		require.Regexp(t, `WARN.*left out.*partition=t/1 records=2 first_offsets="\[1 2\]"`, log.String())
+	})
+}
+
+func TestStoredOffsetsPassLettersAtTheEndsOfPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const partitions = 4
+		c, _ := loggedClient(t, partitions)
+		share(t, c, partitions, 1)
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		failing := startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			if hasRecord(records, 1, 0) || hasRecord(records, 2, 0) {
+				return client.Dead(errDatabaseDown)
+			}
+			return s.add(ctx, records)
+		})
+		s.requireCount(t, 2)
+		require.NoError(t, failing.stop())
+
+		s.change(func() { s.count, s.next = 0, map[string]uint64{} })
+		var starts []protocol.OffsetsItem
+		for partition := range uint32(partitions) {
+			starts = append(starts, protocol.OffsetsItem{Partition: partition, Position: protocol.Start})
+		}
+		_, err := c.SeekGroup(t.Context(), "g", "t", starts, false)
+		require.NoError(t, err)
+		startGroupWork(t, g, s.add)
+		s.requireCount(t, 2)
+		s.change(func() { require.Equal(t, []uint64{1, 1, 1, 1}, slices.Collect(maps.Values(s.next))) })
 	})
 }

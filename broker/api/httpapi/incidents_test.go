@@ -261,7 +261,7 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 				s.publish(fmt.Sprint("k", i%2), "job")
 			}
 			s.workers(4, 0)
-		}, 115, activity.Draining,
+		}, 105, activity.Draining, // the last minute's samples still include the jobs that ran after 60 s
 			`; 6 jobs wait for the key_rate of 1/m in 2 keys, and more workers do not help those\.$`},
 		{"workers are slower than the rate of a key", `"key_rate":"3/s"`, func(s scene) {
 			for range 100 {

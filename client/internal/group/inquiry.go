@@ -172,9 +172,13 @@ func (m *Member) leaveUnknownLog(c *claim, conn *wire.Conn, epoch uint32) bool {
 }
 
 // omitLetters takes the dead letters out of the call's records from number first on, which are those of a claim.
-func (w *worker) omitLetters(c *claim, first int) {
+//
+// If all are letters, the stored offset must still pass them, or the group would seem further than its database is.
+// That takes a call of their own without records, for which the first letter stays as a placeholder. If the call has
+// other records already, postponed is true.
+func (w *worker) omitLetters(c *claim, first int) (postponed bool) {
 	if len(c.letters) == 0 || w.records == first {
-		return
+		return false
 	}
 	records := w.m.records.places[first:w.records]
 	passed, _ := slices.BinarySearch(c.letters, records[0].Offset)
@@ -187,7 +191,8 @@ func (w *worker) omitLetters(c *claim, first int) {
 		}
 	}
 	w.records = first + kept
-	if w.records == 0 { // no call may follow, whose end would empty the buffer
-		w.buffer, w.bytes = w.buffer[:0], 0
+	if w.records == 0 {
+		w.records, c.trouble.lettered = 1, records[0].Offset+1
 	}
+	return w.records == first
 }

@@ -161,7 +161,8 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 			if err := w.takeFrom(c); err != nil {
 				return 0, err
 			}
-			if retry && w.records > 0 || w.records >= w.size.limit || w.bytes >= maxCallBytes {
+			alone := retry && w.records > 0 || w.onlyStoresOffset()
+			if alone || w.records >= w.size.limit || w.bytes >= maxCallBytes {
 				break
 			}
 		}
@@ -170,6 +171,11 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 		}
 	}
 	return wait, nil
+}
+
+// onlyStoresOffset reports whether the call stands for dead letters, so that its handler gets no records.
+func (w *worker) onlyStoresOffset() bool {
+	return len(w.shares) > 0 && w.shares[0].batch.claim.trouble.hasLetter(w.m.records.places[0].Offset)
 }
 
 // findReady lists the claims that have something to take.
@@ -225,7 +231,11 @@ func (w *worker) takeFrom(c *claim) error {
 	}
 	before := w.records
 	damage := w.decode(b, limit)
-	w.omitLetters(c, before)
+	if postponed := w.omitLetters(c, before); postponed {
+		c.turn = 0 // it comes first in the next call
+		m.settle(b)
+		return nil
+	}
 	if w.records > before { // any damage comes again, at the start of the next batch
 		w.shares = append(w.shares, share{batch: b, records: w.records - before})
 		return nil
