@@ -482,3 +482,32 @@ func TestStoredOffsetsPassLettersAtTheEndsOfPartitions(t *testing.T) {
 		s.change(func() { require.Equal(t, []uint64{1, 1, 1, 1}, slices.Collect(maps.Values(s.next))) })
 	})
 }
+
+func TestANewLetterAfterARunOfOldOnesStaysAwayFromTheHandler(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const oldLetters = 20
+		c, _ := loggedClient(t, 1)
+		publishToT(t, c, slices.Concat([]string{"good"}, slices.Repeat([]string{"bad"}, oldLetters))...)
+		s := newOffsetStore()
+		g := joinGroup(t, c, client.ResumeFrom(s.load))
+		w := startGroupWork(t, g, s.diesOnBad)
+		s.requireCount(t, 1)
+		require.NoError(t, w.stop())
+		s.goBack(storedKey(t, c), 1)
+		publishToT(t, c, "bad")
+
+		var died, refusedEmpty atomic.Bool
+		w = startGroupWork(t, g, func(ctx context.Context, records []*client.Record) error {
+			switch {
+			case len(records) > 0 && !died.Swap(true):
+				return client.Dead(errDatabaseDown)
+			case len(records) == 0 && died.Load() && !refusedEmpty.Swap(true):
+				return errDatabaseDown
+			}
+			return s.add(ctx, records)
+		})
+		s.requireCount(t, 1)
+		require.Equal(t, []int{1, 0, 0}, w.takeCalls(), "the old letters take no calls of their own")
+		require.Equal(t, []uint64{oldLetters + 2}, committedOffsets(t, c))
+	})
+}

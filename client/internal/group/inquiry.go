@@ -171,6 +171,25 @@ func (m *Member) leaveUnknownLog(c *claim, conn *wire.Conn, epoch uint32) bool {
 	return true
 }
 
+// addLetter notes a dead letter that was stored since the inquiry.
+func (c *claim) addLetter(offset uint64) {
+	if i, known := slices.BinarySearch(c.letters, offset); !known {
+		c.letters = slices.Insert(c.letters, i, offset)
+	}
+}
+
+// lettersInARow counts the adjacent dead letters from offset on, up to maxCallRecords.
+func (c *claim) lettersInARow(offset uint64) (n int) {
+	first, _ := slices.BinarySearch(c.letters, offset)
+	for _, letter := range c.letters[first:] {
+		if letter != offset+uint64(n) || n == maxCallRecords {
+			break
+		}
+		n++
+	}
+	return n
+}
+
 // omitLetters takes the dead letters out of the call's records from number first on, which are those of a claim.
 //
 // If all are letters, the stored offset must still pass them, or the group would seem further than its database is.

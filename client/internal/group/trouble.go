@@ -166,6 +166,7 @@ func (w *worker) passLetter(ctx context.Context, r *wire.Record, cause error) {
 		w.pass(w.shares[0])
 		return
 	}
+	c.addLetter(r.Offset)
 	c.trouble.lettered = r.Offset + 1
 	w.run(ctx, *r)
 }

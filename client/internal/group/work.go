@@ -230,7 +230,7 @@ func (w *worker) takeFrom(c *claim) error {
 		limit = min(limit, c.trouble.limit)
 	}
 	before := w.records
-	damage := w.decode(b, limit)
+	damage := w.decode(b, limit+c.lettersInARow(b.first)) // the handler does not get those
 	if postponed := w.omitLetters(c, before); postponed {
 		c.turn = 0 // it comes first in the next call
 		m.settle(b)
