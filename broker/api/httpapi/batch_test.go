@@ -42,6 +42,25 @@ func TestEachLineOfABatchHasItsOwnOptionsAndOutcome(t *testing.T) {
 	})
 }
 
+func TestABatchOfOneLineHasTheLimitOfItsTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		announce := func(length int) reply {
+			const head = "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+			return a.readReply(a.raw(fmt.Sprintf(head, postBatch, length)))
+		}
+		line := `{"id":"x","value_base64":"` + strings.Repeat("eHh4", 13_000_000/3) + `"}`
+		a.topic("t", 1)
+		a.ok(postBatch, `{"value":"small"}`)
+		refused := announce(len(line)).problem(413, "TOO_LARGE", "request body").has("limit", "16777216")
+		require.Contains(t, refused.get("hint"), "max_message_bytes, which is 1048576")
+
+		a.ok("PATCH /v1/topics/t", `{"settings":{"max_message_bytes":13000100}}`)
+		announce(19_000_000).problem(413, "TOO_LARGE", "request body")
+		a.do(postBatch, `{"value":"small"}`, line).problem(413, "TOO_LARGE", "several messages")
+		a.ok(postBatch, line).has("results.*.offset", "1")
+	})
+}
+
 func TestALineThatTheBrokerRefusesFailsAlone(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)

@@ -3,7 +3,9 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
 	"errors"
+	"fmt"
 	"net/http"
 	"reflect"
 	"slices"
@@ -17,6 +19,9 @@ import (
 
 const (
 	maxBatchMessages = 10_000
+
+	// lineFieldBytes is room for the JSON of a line's headers and options.
+	lineFieldBytes = 1 << 20
 
 	// runAfterViolation bounds the messages of the run that follows a schema violation, because each further violation
 	// makes the broker validate them again.
@@ -145,7 +150,10 @@ func publishBatch(x *exchange, s *session, in *batchInput) (out publishedBatch, 
 // its result, and the others are listed in b.valid. Only a body that is unreadable, empty or too large fails the whole
 // request.
 func (b *batch) read(x *exchange) error {
-	body, err := x.readText(maxBatchBytes, "http_batch")
+	if err := b.checkLength(x); err != nil {
+		return err
+	}
+	body, err := x.readText(max(maxBatchBytes, x.r.ContentLength), "http_batch")
 	if err != nil {
 		return err
 	}
@@ -154,6 +162,9 @@ func (b *batch) read(x *exchange) error {
 		line = trimJSON(line)
 		if len(line) > 0 {
 			lines = append(lines, line)
+		}
+		if len(lines) > 1 && len(body) > maxBatchBytes {
+			return tooLarge("request body with several messages", int64(len(body)), maxBatchBytes, "http_batch")
 		}
 		if len(lines) > maxBatchMessages {
 			return tooLarge("messages of a batch", maxBatchMessages+1, maxBatchMessages, "http_batch_messages")
@@ -181,6 +192,26 @@ func (b *batch) read(x *exchange) error {
 		}
 	}
 	return nil
+}
+
+// checkLength refuses a body, before it is read, that is too long both for a batch and for one message of the topic.
+func (b *batch) checkLength(x *exchange) error {
+	length := x.r.ContentLength
+	if length <= maxBatchBytes {
+		return nil
+	}
+	facts, err := b.session.Inspect(x.publishContext(), b.topic, true) // a cached limit may have been raised since
+	if err != nil {
+		return err
+	}
+	longestLine := int64(base64.StdEncoding.EncodedLen(int(facts.MaxMessage)) + lineFieldBytes)
+	if length <= longestLine {
+		return nil
+	}
+	p := problemOf(tooLarge("request body", length, max(maxBatchBytes, longestLine), "http_batch"))
+	p.Hint = fmt.Sprintf("send fewer messages, or for a single one raise the topic's max_message_bytes, which is %d",
+		facts.MaxMessage)
+	return p
 }
 
 // parse decodes one line, which has its own partition, times, priority and ID.
