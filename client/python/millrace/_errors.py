@@ -1,7 +1,11 @@
 """Errors of requests, and the exceptions with which a handler settles its job."""
 
+from typing import TYPE_CHECKING
+
 from ._durations import Duration, seconds
-from ._types import Fields, Published
+
+if TYPE_CHECKING:  # that module imports this one
+    from ._types import Fields, Published
 
 LIMIT_CODES = {"THROTTLED", "QUOTA", "NO_SPACE"}  # the broker works, and accepts the request when it has room
 LIMIT_PREFIX = "a limit refused the settlement: "

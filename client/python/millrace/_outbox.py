@@ -12,7 +12,18 @@ from ._durations import Duration, milliseconds, seconds
 from ._hook import Hook, publishing
 from ._http import backoff
 from ._queues import PublishOptions, Queues, TaskCall, new_id
-from ._types import ATTEMPTS_HEADER, ID_HEADER, MAX_ID, Outgoing, Priority, decode, key_bytes, to_ascii_json, to_bytes
+from ._types import (
+    ATTEMPTS_HEADER,
+    ID_HEADER,
+    MAX_ID,
+    Outgoing,
+    Priority,
+    check_length,
+    decode,
+    key_bytes,
+    to_ascii_json,
+    to_bytes,
+)
 
 TABLE = "millrace_outbox"
 MIN_ID_WINDOW = 60  # seconds; the relay does not publish to a topic with a shorter id_window
@@ -22,7 +33,6 @@ MAX_KEY = 65534  # bytes
 MAX_HEADER_NAME = 255  # bytes
 MAX_HEADERS = 65535  # bytes
 HEADER_OVERHEAD = 3  # bytes for the lengths of a name and a value
-MAX_MESSAGE = 50 << 20  # bytes; the highest max_message_bytes
 MAX_DELAY = timedelta(days=3650)
 
 TABLE_NAME = re.compile(r"([a-z_][a-z0-9_]{0,54}\.)?[a-z_][a-z0-9_]{0,54}")
@@ -84,7 +94,7 @@ def _check_sizes(message: Outgoing, id: str) -> None:
     _check_size("the headers, with the ID,", size, MAX_HEADERS)
     if message.key is not None:
         size += _check_size("key", len(key_bytes(message.key)), MAX_KEY)
-    _check_size("the message", size + len(to_bytes(message.value)), MAX_MESSAGE)
+    check_length(size + len(to_bytes(message.value)))
 
 
 def _encode(message: Outgoing) -> str:

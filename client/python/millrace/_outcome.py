@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 from ._batch import encode_line
 from ._durations import encode_duration
 from ._emitting import FULL_TOPIC_DELAY, full_topic_refusal
-from ._errors import LIMIT_PREFIX, Dead, Release, RetryIn, Snooze, without_detail
+from ._errors import LIMIT_PREFIX, Dead, MillraceError, Release, RetryIn, Snooze, without_detail
 from ._flows import Batch, Emit, Flow, Step, refuse_steps_in
 from ._threads import log
 from ._types import Job, cut, to_bytes, to_plain_json
@@ -107,7 +107,10 @@ def _encode_flow(job: Job, flow: Flow[object]) -> str:
 def _encode_step(job: Job, step: Step[object]) -> str:
     if step._prepare:
         step._prepare(job)
-    return encode_line(step, {"topic": step.topic, "queue": step.queue}).decode()
+    try:
+        return encode_line(step, {"topic": step.topic, "queue": step.queue}).decode()
+    except MillraceError as error:  # it is too large, which no further attempt can cure
+        raise Dead(f"the flow was refused: {error}") from None
 
 
 def raised(job: Job, error: BaseException) -> Outcome:

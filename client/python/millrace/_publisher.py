@@ -80,10 +80,13 @@ class Call:
         """Encodes all messages first, so that an exception means that none is stored. An invalid one fails alone."""
         lines = []
         has_id = bytearray()
-        invalid = {}
+        invalid: dict[int, MillraceError] = {}
         for i, message in enumerate(messages):
             try:
                 line = encode_line(message)
+            except MillraceError as error:
+                line = b""
+                invalid[i] = error.with_traceback(None)  # its frames hold the value
             except (TypeError, ValueError, RecursionError) as error:
                 line = b""
                 invalid[i] = MillraceError("BAD_REQUEST", str(error), 400)

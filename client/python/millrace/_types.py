@@ -14,6 +14,7 @@ from typing import Any, Literal, Self
 from uuid import UUID
 
 from ._durations import Duration
+from ._errors import MillraceError
 
 Priority = Literal["critical", "high", "normal", "low", "background"]
 State = Literal["delayed", "ready", "leased", "retrying", "waiting", "acked", "dead", "expired", "cancelled", "settled"]
@@ -23,6 +24,7 @@ Key = str | bytes | int | UUID
 
 ID_HEADER = "x-message-id"
 MAX_ID = 255  # bytes
+MAX_MESSAGE = 50 << 20  # bytes; the highest max_message_bytes
 TIMEOUT_HEADER = "x-timeout-ms"
 MAX_TIMEOUT_MS = 2**31 - 1
 ATTEMPTS_HEADER = "x-max-attempts"
@@ -73,13 +75,23 @@ def cut(text: str, size: int) -> str:
     return text[:size].encode(errors="replace")[:size].decode(errors="ignore")
 
 
+def check_length(length: int) -> None:
+    """Refuses what no topic accepts, before encoding multiplies it."""
+    if length > MAX_MESSAGE:
+        detail = f"the message has at least {length} bytes, and no topic accepts more than {MAX_MESSAGE}"
+        raise MillraceError("TOO_LARGE", detail, 413)
+
+
 def to_bytes(value: object) -> bytes:
     """Returns bytes as they are, a string as UTF-8, and any other value as JSON."""
-    if isinstance(value, str):
-        return value.encode()
     if isinstance(value, (bytes, bytearray, memoryview)):
+        check_length(value.nbytes if isinstance(value, memoryview) else len(value))
         return bytes(value)
-    return to_json(value).encode()
+    text = value if isinstance(value, str) else to_json(value)
+    check_length(len(text))
+    data = text.encode()
+    check_length(len(data))  # a character can take several bytes
+    return data
 
 
 def encode(value: object) -> str:
@@ -88,8 +100,6 @@ def encode(value: object) -> str:
 
 def key_bytes(key: Key) -> bytes:
     """A UUID is encoded without JSON's quotes, so that it selects the same partition as its text."""
-    if isinstance(key, str):
-        return key.encode()
     return to_bytes(str(key) if isinstance(key, UUID) else key)
 
 

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import tracemalloc
 import unittest
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,7 +17,8 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from millrace import AsyncClient, Client, Job, MillraceError, Snooze
+from millrace import AsyncClient, BatchError, Client, Job, MillraceError, Snooze, Step, Then
+from millrace.outbox import PsycopgOutbox
 
 
 class Blocking(unittest.TestCase):
@@ -31,6 +33,54 @@ class Blocking(unittest.TestCase):
         (m,) = self.client.read(self.topic).messages
         self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
         self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
+
+    def test_a_message_that_the_topic_allows_is_published_read_and_worked(self) -> None:
+        value = b"x" * 13_000_000  # more than a batch may have, once it is in base64
+        self.client.ensure_topic(self.topic, partitions=1, max_message_bytes=14_000_000)
+        self.client.ensure_queue(self.topic, "q")
+        _, job, last = self.client.publish_many(self.topic, ["a", value, "b"], ids=[1, 2, 3])
+        self.assertEqual((job.offset, last.offset), (1, 2))
+        self.assertTrue(self.client.publish(self.topic, value, id=2).duplicate)
+        self.assertTrue(self.client.read(self.topic, start=1).messages[0].value == value)
+        stop = threading.Event()
+
+        def measure(job: Job) -> int:
+            if job.offset == 1:
+                stop.set()
+            return len(job.value)
+
+        self.client.work(self.topic, "q", measure, stop=stop)
+        self.assertEqual(self.client.status(self.topic, "q", job).result, "13000000")
+
+    def test_a_value_that_no_topic_allows_is_refused_without_a_copy(self) -> None:
+        data = bytes((50 << 20) + 4)
+        values = data, memoryview(data).cast("I"), "x" * len(data)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for value in values:
+            self.assertRaisesRegex(MillraceError, "^TOO_LARGE", self.client.publish, self.topic, value)
+            self.assertRaisesRegex(MillraceError, "^TOO_LARGE", PsycopgOutbox().insert, self.topic, value)
+            with self.assertRaisesRegex(MillraceError, "^TOO_LARGE"):
+                self.client.ensure_schedule(self.topic, "s", value, every=60)
+            with self.assertRaisesRegex(BatchError, "1 of 2 messages failed; at index 0: TOO_LARGE"):
+                self.client.publish_many(self.topic, [value, "small"])
+        results = [Then(Step(data)), values[-1]]
+        self.client.ensure_queue(self.topic, "q", start="end")
+        jobs = self.client.publish_many(self.topic, [0, 1])
+        stop = threading.Event()
+
+        def handle(job: Job) -> object:
+            if job.json() == 1:
+                stop.set()
+            return results[int(job.text())]
+
+        with self.assertLogs("millrace"):
+            self.client.work(self.topic, "q", handle, concurrency=1, stop=stop)
+        step, result = (self.client.status(self.topic, "q", job) for job in jobs)
+        self.assertEqual((step.state, step.attempts, result.state), ("dead", 1, "acked"))
+        self.assertIn("TOO_LARGE", str(step.error))
+        self.assertIn("TOO_LARGE", str(result.result_error))
+        self.assertLess(tracemalloc.get_traced_memory()[1], len(data) // 2)
 
     def test_a_message_of_a_page_is_like_a_constructed_one(self) -> None:
         contents: list[tuple[bytes, str | bytes | None]]

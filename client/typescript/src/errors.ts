@@ -15,6 +15,10 @@ export class MillraceError extends Error {
   }
 }
 
+export function isTooLarge(error: unknown): error is MillraceError {
+  return error instanceof MillraceError && error.code === 'TOO_LARGE';
+}
+
 /** The request may or may not have taken effect. */
 export class UnknownOutcomeError extends MillraceError {
   override name = 'UnknownOutcomeError';

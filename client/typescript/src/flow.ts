@@ -1,5 +1,5 @@
 // What a handler returns to continue its job with others, or to end it with events.
-import { Dead, recognizeCopies } from './errors.js';
+import { Dead, isTooLarge, recognizeCopies } from './errors.js';
 import { encodeMessage, type MessageOptions } from './message.js';
 
 /** A job of a flow. It has the options of `publish` except `id`, and by default the topic and queue of its parent. */
@@ -98,7 +98,12 @@ const STEP_FIELDS = ['value', 'topic', 'queue'];
 function encodeStep(step: Step): string {
   const { topic, queue, value } = step;
   refuseFlowsIn(value);
-  const line = encodeMessage(value, step, STEP_FIELDS);
+  let line: string;
+  try {
+    line = encodeMessage(value, step, STEP_FIELDS);
+  } catch (error) {
+    throw isTooLarge(error) ? new Dead(`the flow was refused: ${error.message}`) : error; // no attempt can cure it
+  }
   if (topic === undefined && queue === undefined) return line;
   return `${line.slice(0, -1)},${JSON.stringify({ topic, queue }).slice(1)}`;
 }

@@ -1,6 +1,8 @@
 // Messages, and their JSON form in the HTTP API.
+import { constants } from 'node:buffer';
 import { isAnyArrayBuffer } from 'node:util/types';
 
+import { MillraceError } from './errors.js';
 import { refuseUnknown } from './options.js';
 import { encodeDuration, limitMs, MAX_TIMER_MS } from './time.js';
 
@@ -140,17 +142,50 @@ export interface MessageJSON extends Bytes<'key' | 'value'> {
 /** The header that overrides a worker's timeout for one job. */
 export const TIMEOUT_HEADER = 'x-timeout-ms';
 
+/** The highest max_message_bytes. */
+const MAX_MESSAGE_BYTES = 50 << 20;
+
+function tooLarge(bytes: number): MillraceError {
+  const detail = `the message has at least ${bytes} bytes, and no topic accepts more than ${MAX_MESSAGE_BYTES}`;
+  return new MillraceError('TOO_LARGE', detail, 413);
+}
+
+/** Refuses what no topic accepts, before encoding multiplies it. */
+export function checkLength(bytes: number): void {
+  if (bytes > MAX_MESSAGE_BYTES) throw tooLarge(bytes);
+}
+
+function checkText(text: string): void {
+  checkLength(text.length);
+  const mayBeTooLarge = 3 * text.length > MAX_MESSAGE_BYTES; // a code unit takes up to three bytes
+  if (mayBeTooLarge) checkLength(Buffer.byteLength(text));
+}
+
+function stringify(value: unknown): string | undefined {
+  try {
+    return JSON.stringify(value);
+  } catch (error) {
+    const exceedsAnyString = error instanceof RangeError && error.message === 'Invalid string length';
+    throw exceedsAnyString ? tooLarge(constants.MAX_STRING_LENGTH) : error;
+  }
+}
+
 function toJSON(value: unknown): string {
-  const text = JSON.stringify(value) as string | undefined;
+  const text = stringify(value);
   if (text === undefined) throw new TypeError(`a value of type ${typeof value} has no JSON form`);
+  checkText(text);
   return text;
 }
 
 /** Returns bytes as they are, a string as UTF-8, and any other value as JSON. */
 export function toBytes(value: unknown): Buffer {
-  if (isAnyArrayBuffer(value)) return Buffer.from(value);
-  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  return Buffer.from(typeof value === 'string' ? value : toJSON(value));
+  if (typeof value === 'string') {
+    checkText(value);
+    return Buffer.from(value);
+  }
+  if (!isAnyArrayBuffer(value) && !ArrayBuffer.isView(value)) return Buffer.from(toJSON(value));
+  checkLength(value.byteLength);
+  return isAnyArrayBuffer(value) ? Buffer.from(value) : Buffer.from(value.buffer, value.byteOffset, value.byteLength);
 }
 
 function encode(value: unknown): string {
@@ -170,7 +205,8 @@ const SPECIAL = /[^ !#-[\]-~]/;
 
 /** Plain text is sent as it is, which costs both sides less than base64. */
 function bytesField(name: 'key' | 'value', value: unknown): string {
-  return typeof value === 'string' && !SPECIAL.test(value) ? `"${name}":"${value}"` : `"${name}_base64":"${encode(value)}"`;
+  const isPlain = typeof value === 'string' && value.length <= MAX_MESSAGE_BYTES && !SPECIAL.test(value);
+  return isPlain ? `"${name}":"${value}"` : `"${name}_base64":"${encode(value)}"`;
 }
 
 function valueField(value: unknown): string {

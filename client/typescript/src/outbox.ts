@@ -2,7 +2,9 @@
 import { randomUUID } from 'node:crypto';
 
 import { around, copyMessage, type Hook } from './hook.js';
-import { encodeMessage, headersWithTimeout, type MessageOptions, type NewMessage, PRIORITIES, toBytes } from './message.js';
+import {
+  checkLength, encodeMessage, headersWithTimeout, type MessageOptions, type NewMessage, PRIORITIES, toBytes,
+} from './message.js';
 import { refuseUnknown } from './options.js';
 import { wholeMs } from './time.js';
 
@@ -28,7 +30,6 @@ const MAX_KEY_BYTES = 65_534;
 const MAX_HEADER_NAME_BYTES = 255;
 const MAX_HEADERS_BYTES = 65_535;
 const HEADER_OVERHEAD_BYTES = 3; // for the lengths of a name and a value
-const MAX_MESSAGE_BYTES = 50 << 20; // the highest max_message_bytes
 const MAX_DELAY_DAYS = 3650;
 const DAY_MS = 86_400_000;
 
@@ -61,7 +62,7 @@ function checkSizes(value: unknown, options: MessageOptions, id: string): void {
   }
   checkSize('the headers, with the ID,', size, MAX_HEADERS_BYTES);
   if (options.key != null) size += checkSize('key', toBytes(options.key).length, MAX_KEY_BYTES);
-  checkSize('the message', size + toBytes(value).length, MAX_MESSAGE_BYTES);
+  checkLength(size + toBytes(value).length);
 }
 
 /** Returns a line of a batch. It throws what it can now, because the relay finds a bad row only after the commit. */

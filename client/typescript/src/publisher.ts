@@ -4,7 +4,7 @@ import { setImmediate } from 'node:timers';
 import { abortable } from './abort.js';
 import { type Entry, hasRoom, notSent, type Outcome, PublishBatch } from './batch.js';
 import { handledTopic } from './emitting.js';
-import { MillraceError, retriable } from './errors.js';
+import { isTooLarge, MillraceError, retriable } from './errors.js';
 import { topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
 import { encodeMessage, type MessageOptions, type NewMessage } from './message.js';
@@ -53,7 +53,8 @@ function pack(messages: Iterable<NewMessage>, outcomes: Outcome[]): Packed[] {
     try {
       line = encodeMessage(message.value, message, ['value']);
     } catch (cause) {
-      outcomes[index] = new MillraceError('BAD_REQUEST', String(cause), 400, { cause });
+      if (isTooLarge(cause)) outcomes[index] = cause;
+      else outcomes[index] = new MillraceError('BAD_REQUEST', String(cause), 400, { cause });
       continue;
     }
     const size = sizeOf(line);

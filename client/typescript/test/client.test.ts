@@ -1,12 +1,13 @@
 // What only the TypeScript client has. make sdk-test runs this against a broker with authentication.
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { constants } from 'node:buffer';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, type Hook, type Job, Snooze } from 'millrace-client';
+import { type BatchError, Client, type Hook, type Job, Outbox, Snooze } from 'millrace-client';
 
 import './admin.test.js';
 import './emit.test.js';
@@ -24,6 +25,42 @@ await test('values, keys and headers', async () => {
   const [m] = (await client.read('values')).messages;
   assert.deepEqual([m?.text(), m?.key, m?.priority], ['{"é":[1,null]}', key, 'low']);
   assert.deepEqual(m?.headers, { 'x-message-id': '"é"', 'a:b': 'é', c: key });
+});
+
+await test('a message that the topic allows is published, read and worked', async () => {
+  const value = Buffer.alloc(13_000_000, 'x'); // more than a batch may have, once it is in base64
+  await client.ensureTopic('large', { partitions: 1, max_message_bytes: 14_000_000 });
+  await client.ensureQueue('large', 'q');
+  const published = await client.publishMany('large', [{ value: 'a' }, { value, id: 'x' }, { value: 'b' }]);
+  assert.deepEqual(published.map(p => p.offset), [0, 1, 2]);
+  const repeat = await client.publish('large', value, { id: 'x' });
+  assert.ok(repeat.duplicate);
+  const [m] = (await client.read('large', { start: 1 })).messages;
+  assert.ok(m && value.equals(m.value));
+  const stop = new AbortController();
+  const worker = client.work('large', 'q', job => job.value.length, { signal: stop.signal });
+  const { result } = await client.wait('large', 'q', repeat);
+  stop.abort();
+  await worker;
+  assert.equal(result, '13000000');
+});
+
+await test('a value that no topic allows is refused before it is encoded', async () => {
+  const refusal = { code: 'TOO_LARGE', detail: /no topic accepts/ };
+  const length = (50 << 20) + 1;
+  const unencodable = new ArrayBuffer(constants.MAX_STRING_LENGTH); // its pages are never touched
+  for (const value of [unencodable, 'x'.repeat(length), 'é'.repeat(length / 2 + 1)]) {
+    await assert.rejects(client.publish('huge', value), refusal);
+    await assert.rejects(client.ensureSchedule('huge', 's', value, { everyMs: 60_000 }), refusal);
+    await assert.rejects(new Outbox().insert('huge', value), refusal);
+    await assert.rejects(client.publishMany('huge', [{ value }, { value: 'small' }]), ({ results }: BatchError) => {
+      assert.deepEqual(results.map(result => ('code' in result ? result.code : 'stored')), ['TOO_LARGE', 'stored']);
+      return true;
+    });
+  }
+  await assert.rejects(client.publish('huge', ['x'.repeat(length)]), refusal);
+  const beyondAnyString = { toJSON: () => 'x'.repeat(constants.MAX_STRING_LENGTH + 1) };
+  await assert.rejects(client.publish('huge', beyondAnyString), refusal);
 });
 
 await test('every character of a text arrives', async () => {

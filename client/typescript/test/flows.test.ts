@@ -173,6 +173,16 @@ await test('a flow inside another value fails the job with advice', async () => 
   }
 });
 
+await test('a step or result that no topic allows is refused before it is encoded', async () => {
+  const value = new ArrayBuffer(500_000_000); // its pages are never touched
+  const step = await outcome('flow-huge-step', () => new Then({ value }));
+  assert.deepEqual([step.state, step.attempts], ['dead', 1]);
+  assert.match(String(step.error), /the flow was refused: TOO_LARGE/);
+  const result = await outcome('flow-huge-result', () => value);
+  assert.equal(result.state, 'acked');
+  assert.match(String(result.resultError), /TOO_LARGE/);
+});
+
 await test('a part has its type', async () => {
   const batch = new Batch([{ value: 'part', headers: { 'x-job-type': 'resize' } }], { value: 'callback' });
   const status = await outcome('flow-part-type', job => (job.text() === 'first' ? batch : job.parts[0]?.type));
