@@ -88,6 +88,9 @@ const (
 	OpScheduleMove    Opcode = 0x63
 	OpScheduleRead    Opcode = 0x64
 
+	OpScheduleCancelMany Opcode = 0xAE
+	OpScheduleMoveMany   Opcode = 0xAF
+
 	OpJobFind   Opcode = 0x65
 	OpJobParts  Opcode = 0x66
 	OpJobResult Opcode = 0x67

@@ -237,6 +237,7 @@ func otherSamples() map[string]message {
 		"Peek": &Peek{1, "s", StateReady, 2, 3}, "PeekReply": &PeekReply{1, []PeekItem{{1, StateLeased, 2, 3, 4, "h"}}}, "SubscriptionName": &SubscriptionName{"s", 1}, "SubscriptionPurge": &SubscriptionPurge{1, "s"},
 		"SubscriptionInfo": &info, "SubscriptionList": &SubscriptionList{"s", 1}, "SubscriptionListReply": &SubscriptionListReply{true, []SubscriptionInfo{info}},
 		"ScheduleTicket": &ScheduleTicket{1, 2, 3}, "Backlog": &Backlog{1, 2, 3, 4, 5, "s", "g"}, "ScheduleReply": &ScheduleReply{true}, "ScheduleList": &ScheduleList{1, 2, 3, 4, 1},
+		"ScheduleTickets": &ScheduleTickets{1, 2, true, []uint64{3}}, "ScheduleTicketsReply": &ScheduleTicketsReply{[]uint64{1}},
 		"ScheduleListReply": &ScheduleListReply{1, 2, 3, []uint64{4}, true, []ScheduleItem{{1, 2, 3, 4, LaneLow, true, "k"}}},
 		"Trace":             &Trace{1, TraceHeader, 2, "n", "v", At(3), End, 4}, "TraceReply": &TraceReply{true, 1, []TraceEvent{{TraceAcked, 1, 2, 3, 4, 5, 6, "s", "a", "r"}}},
 		"LeaseRecord": &LeaseRecord{1, 2, "h", 3, []Grant{{1, 2, 3, 4}}}, "SettleRecord": &SettleRecord{Generation: 1, Items: []Settled{{SettledDead, 1, 2, 3, 4, 5, "r"}}},

@@ -24,6 +24,26 @@ type ScheduleTicket struct {
 //wire:message label=schedule reply
 type ScheduleReply struct{ Done bool }
 
+// MaxTickets bounds the tickets of a ScheduleTickets, which must fit in a control frame.
+const MaxTickets = 200
+
+// ScheduleTickets names scheduled batches of one partition, for SCHEDULE_CANCEL_MANY and SCHEDULE_MOVE_MANY.
+//
+//wire:message label=schedule tickets
+type ScheduleTickets struct {
+	Partition uint32
+	Due       uint64   `wire:"means=time"` // to move: the new time, ns since 1970; to cancel: 0
+	FreeIDs   bool     // to cancel: as the flag of SCHEDULE_CANCEL
+	Indexes   []uint64 `wire:"max=MaxTickets,item=index"` // at most 200; a past time makes them due in this order
+}
+
+// ScheduleTicketsReply lists the tickets for which the request took effect.
+//
+//wire:message label=schedule tickets reply
+type ScheduleTicketsReply struct {
+	Indexes []uint64 `wire:"max=MaxTickets,item=index"` // in the order of the request
+}
+
 // ScheduleList requests the scheduled batches of a partition of the topic in the key, in ticket order.
 //
 //wire:message label=SCHEDULE_LIST

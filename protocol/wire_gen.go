@@ -1777,6 +1777,72 @@ func (m *ScheduleReply) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
+func (m *ScheduleTickets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ScheduleTickets) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("schedule tickets")
+}
+
+func (m *ScheduleTickets) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Due)
+	dst = append(dst, bit.Of[uint8](m.FreeIDs))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Indexes)))
+	for i := range m.Indexes {
+		dst = binary.BigEndian.AppendUint64(dst, m.Indexes[i])
+	}
+	return dst
+}
+
+func (m *ScheduleTickets) decode(r *cursor) {
+	*m = ScheduleTickets{}
+	m.Partition = r.u32()
+	m.Due = r.u64()
+	m.FreeIDs = r.u8() != 0
+	if n := r.count(MaxTickets, 8); n > cap(m.Indexes) {
+		m.Indexes = make([]uint64, n)
+	} else {
+		m.Indexes = m.Indexes[:n]
+	}
+	for i := range m.Indexes {
+		m.Indexes[i] = r.u64()
+	}
+}
+
+// AppendTo appends the message to dst.
+func (m *ScheduleTicketsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *ScheduleTicketsReply) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("schedule tickets reply")
+}
+
+func (m *ScheduleTicketsReply) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Indexes)))
+	for i := range m.Indexes {
+		dst = binary.BigEndian.AppendUint64(dst, m.Indexes[i])
+	}
+	return dst
+}
+
+func (m *ScheduleTicketsReply) decode(r *cursor) {
+	*m = ScheduleTicketsReply{}
+	if n := r.count(MaxTickets, 8); n > cap(m.Indexes) {
+		m.Indexes = make([]uint64, n)
+	} else {
+		m.Indexes = m.Indexes[:n]
+	}
+	for i := range m.Indexes {
+		m.Indexes[i] = r.u64()
+	}
+}
+
+// AppendTo appends the message to dst.
 func (m *ScheduleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.

@@ -122,6 +122,8 @@ func declaredMessages() map[string]message {
 		"RewindRecord":          new(protocol.RewindRecord),
 		"ScheduleTicket":        new(protocol.ScheduleTicket),
 		"ScheduleReply":         new(protocol.ScheduleReply),
+		"ScheduleTickets":       new(protocol.ScheduleTickets),
+		"ScheduleTicketsReply":  new(protocol.ScheduleTicketsReply),
 		"ScheduleList":          new(protocol.ScheduleList),
 		"ScheduleListReply":     new(protocol.ScheduleListReply),
 		"Hello":                 new(protocol.Hello),
@@ -331,6 +333,8 @@ func FuzzRewindWithdraw(f *testing.F)        { fuzzMessage(f, "RewindWithdraw") 
 func FuzzRewindRecord(f *testing.F)          { fuzzMessage(f, "RewindRecord") }
 func FuzzScheduleTicket(f *testing.F)        { fuzzMessage(f, "ScheduleTicket") }
 func FuzzScheduleReply(f *testing.F)         { fuzzMessage(f, "ScheduleReply") }
+func FuzzScheduleTickets(f *testing.F)       { fuzzMessage(f, "ScheduleTickets") }
+func FuzzScheduleTicketsReply(f *testing.F)  { fuzzMessage(f, "ScheduleTicketsReply") }
 func FuzzScheduleList(f *testing.F)          { fuzzMessage(f, "ScheduleList") }
 func FuzzScheduleListReply(f *testing.F)     { fuzzMessage(f, "ScheduleListReply") }
 func FuzzHello(f *testing.F)                 { fuzzMessage(f, "Hello") }

@@ -280,7 +280,9 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	}
 	// After the request: make sure that the answer still holds.
 	switch e.Opcode {
-	case protocol.OpScheduleCancel, protocol.OpScheduleMove, protocol.OpScheduleFireNow: // "no longer waiting" is answered from local state, so confirm the leadership
+	// "No longer waiting" is answered from local state, so confirm the leadership.
+	case protocol.OpScheduleCancel, protocol.OpScheduleMove, protocol.OpScheduleFireNow,
+		protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany:
 		if forward.Concurrently(led, confirm) != nil {
 			return result, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition's leader changed during the request"}
 		}

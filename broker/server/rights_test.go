@@ -106,6 +106,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpQueueContent:         {key: "t", args: &settingrules.QueueContentQuery{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpLossPreview:          {key: "t", args: &settingrules.LossQuery{}},
 		protocol.OpQueueOutcomes:        {key: "t", args: &settingrules.OutcomesQuery{}},
+		protocol.OpScheduleCancelMany:   {key: "t", args: &protocol.ScheduleTickets{Indexes: []uint64{1}}},
+		protocol.OpScheduleMoveMany:     {key: "t", args: &protocol.ScheduleTickets{Due: 1, Indexes: []uint64{1}}},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},
 		protocol.OpJobBranches:          {key: "t", args: &jobwire.Branches{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},

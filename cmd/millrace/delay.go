@@ -75,12 +75,13 @@ var delayCancelCommand = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		free := fs.Bool("free-id", false, "let the message's ID be used again")
 		return func(ctx context.Context, c *cli.Call) error {
-			return eachTicket(ctx, c, "delay cancel", func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
+			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
 				if *free {
 					return cl.CancelAndFreeID(ctx, t.Topic, t.Partition, t.Index)
 				}
 				return cl.CancelScheduled(ctx, t.Topic, t.Partition, t.Index)
-			}, "cancelled")
+			}
+			return eachTicket(ctx, c, "delay cancel", queues.TicketChange{Done: "cancelled", FreeIDs: *free, One: one})
 		}
 	},
 }
@@ -95,9 +96,11 @@ var delayNowCommand = cli.Command{
 	Examples: "millrace delay now emails/0#1 # without waiting for its due time",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
-			return eachTicket(ctx, c, "delay now", func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
+			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
 				return cl.FireScheduled(ctx, t.Topic, t.Partition, t.Index)
-			}, "fired")
+			}
+			past := time.Unix(0, 0)
+			return eachTicket(ctx, c, "delay now", queues.TicketChange{Done: "fired", Due: &past, One: one})
 		}
 	},
 }
@@ -120,26 +123,32 @@ var delayMoveCommand = cli.Command{
 			if err != nil {
 				return cli.Usagef("delay move: --at: %w", err)
 			}
-			return eachTicket(ctx, c, "delay move", func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
+			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
 				return cl.MoveScheduled(ctx, t.Topic, t.Partition, t.Index, due)
-			}, "moved")
+			}
+			return eachTicket(ctx, c, "delay move", queues.TicketChange{Done: "moved", Due: &due, One: one})
 		}
 	},
 }
 
-// eachTicket applies act to each delayed message whose ticket is an argument of the command. It parses all tickets
-// first, so that a typing mistake changes nothing. name is the command's name for errors, and done is the word that
-// reports success, such as "cancelled".
-func eachTicket(ctx context.Context, c *cli.Call, name string, act queues.TicketAct, done string) error {
+// eachTicket applies a change once to each delayed message whose ticket is an argument of the command. It parses all
+// tickets first, so that a typing mistake changes nothing. name is the command's name for errors.
+func eachTicket(ctx context.Context, c *cli.Call, name string, change queues.TicketChange) error {
 	var tickets []protocol.Ticket
+	seen := map[protocol.Ticket]bool{}
 	for _, arg := range c.Args {
 		t, err := protocol.ParseTicket(arg)
 		if err != nil {
 			return cli.WithCode(cli.ExitUsage, fmt.Errorf("%s: %w", name, err))
 		}
-		tickets = append(tickets, t)
+		if !seen[t] {
+			seen[t] = true
+			tickets = append(tickets, t)
+		}
 	}
 	named := *c
 	named.Args = []string{tickets[0].Topic} // for the advice on an unknown topic
-	return verb.WithClient(ctx, &named, func(cl *client.Client) error { return queues.EachTicket(ctx, c, cl, tickets, act, done) })
+	return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+		return queues.EachTicket(ctx, c, cl, tickets, change)
+	})
 }

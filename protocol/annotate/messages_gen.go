@@ -726,6 +726,19 @@ var Messages = []MessageSpec{
 	{"ScheduleReply", "reports whether the batch was still waiting, so that the request took effect", []MessageField{
 		{"done", "u8", "bool", "", nil},
 	}},
+	{"ScheduleTickets", "names scheduled batches of one partition, for SCHEDULE_CANCEL_MANY and SCHEDULE_MOVE_MANY", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"due", "u64", "time", "to move: the new time, ns since 1970; to cancel: 0", nil},
+		{"freeIDs", "u8", "bool", "to cancel: as the flag of SCHEDULE_CANCEL", nil},
+		{"indexes", "list", "", "at most 200; a past time makes them due in this order", []MessageField{
+			{"index", "u64", "", "", nil},
+		}},
+	}},
+	{"ScheduleTicketsReply", "lists the tickets for which the request took effect", []MessageField{
+		{"indexes", "list", "", "in the order of the request", []MessageField{
+			{"index", "u64", "", "", nil},
+		}},
+	}},
 	{"ScheduleList", "requests the scheduled batches of a partition of the topic in the key, in ticket order", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"after", "u64", "", "tickets after this one; 0 = from the first", nil},

@@ -45,6 +45,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpTopicCompact:       {},
 	protocol.OpTopicTrim:          {Ends: true},
 	protocol.OpScheduleCancel:     {}, // a topic never reuses a ticket
+	protocol.OpScheduleCancelMany: {},
 	protocol.OpSchemaDelete:       {Version: Schema},
 	protocol.OpCronDelete:         {Version: Schedule},
 	protocol.OpSubscriptionCreate: {Version: Queue},

@@ -200,6 +200,9 @@ var operations = map[protocol.Opcode]struct {
 		_, err := c.CancelScheduled(s.Context(), "t", 0, s.ticket)
 		return err
 	}, func(s *state) { s.Delayed = 1 }},
+	protocol.OpScheduleCancelMany: {func(s *scene, c *client.Client, op protocol.Opcode) error {
+		return ask("t", &protocol.ScheduleTickets{Indexes: []uint64{s.ticket}})(s, c, op)
+	}, func(s *state) { s.Delayed = 1 }},
 	protocol.OpSchemaDelete: {ask("t", nil), func(s *state) { s.Schema = false }},
 	protocol.OpCronDelete:   {ask("t", &cronwire.Delete{Name: "c"}), func(s *state) { s.Cron = false }},
 	protocol.OpSubscriptionCreate: {func(s *scene, c *client.Client, _ protocol.Opcode) error {

@@ -34,6 +34,9 @@ var unused = map[string]string{
 	"operation ACL_DELETE":        "only released clients send it; it shares its handler with RULE_CHANGE",
 	"operation ACL_CHECK":         "only released clients send it; it is RULE_CHECK without an address",
 	"operation ACL_EDIT":          "only released gateways send it; it is committed like RULE_CHANGE",
+
+	"operation SCHEDULE_CANCEL_MANY": "it is routed and committed like SCHEDULE_CANCEL",
+	"operation SCHEDULE_MOVE_MANY":   "it is routed and committed like SCHEDULE_MOVE",
 }
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.

@@ -14,49 +14,82 @@ import (
 
 // Cancel cancels a delayed batch and waits for the commit.
 func (s *Service) Cancel(ctx context.Context, index uint64) (bool, error) {
-	return s.reschedule(ctx, protocol.CancelRecord{Index: index}, false)
+	done, err := s.CancelMany(ctx, []uint64{index}, false)
+	return len(done) > 0, err
 }
 
 // CancelAndFreeIDs is Cancel that also forgets the IDs of the batch, even if it was cancelled before.
 func (s *Service) CancelAndFreeIDs(ctx context.Context, index uint64) (bool, error) {
-	return s.reschedule(ctx, protocol.CancelRecord{Index: index}, true)
+	done, err := s.CancelMany(ctx, []uint64{index}, true)
+	return len(done) > 0, err
+}
+
+// CancelMany cancels delayed batches with one commit, and returns the tickets for which that took effect.
+func (s *Service) CancelMany(ctx context.Context, indexes []uint64, freeIDs bool) ([]uint64, error) {
+	records := make([]protocol.CancelRecord, len(indexes))
+	for i, index := range indexes {
+		records[i].Index = index
+	}
+	return s.reschedule(ctx, records, freeIDs)
 }
 
 // Move changes when a delayed batch is due and waits for the commit.
 func (s *Service) Move(ctx context.Context, index uint64, due int64) (bool, error) {
-	now := s.log.Node.Now()
-	if last := now + int64(protocol.MaxDelay); due > last || due < 0 {
-		return false, &protocol.Error{Code: protocol.TooLarge, Detail: "delay of a message: due in ns since 1970", Actual: uint64(due), Limit: uint64(last), Setting: "delay"}
-	}
-	return s.reschedule(ctx, protocol.CancelRecord{Index: index, Due: uint64(max(due, now))}, false)
+	done, err := s.MoveMany(ctx, []uint64{index}, due)
+	return len(done) > 0, err
 }
 
-// reschedule cancels a delayed batch, or moves it to r.Due if that is not 0, and waits for the commit. It reports false
-// if the ticket is no longer waiting. With freeIDs, the IDs of the cancelled messages may be published again, even if
-// they were cancelled earlier.
-func (s *Service) reschedule(ctx context.Context, r protocol.CancelRecord, freeIDs bool) (bool, error) {
+// MoveMany moves delayed batches with one commit, and returns the tickets that were still waiting. A time in the past
+// makes them due in the given order.
+func (s *Service) MoveMany(ctx context.Context, indexes []uint64, due int64) ([]uint64, error) {
+	now := s.log.Node.Now()
+	if last := now + int64(protocol.MaxDelay); due > last || due < 0 {
+		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "delay of a message: due in ns since 1970", Actual: uint64(due), Limit: uint64(last), Setting: "delay"}
+	}
+	records := make([]protocol.CancelRecord, len(indexes))
+	for i, index := range indexes {
+		records[i] = protocol.CancelRecord{Index: index, Due: uint64(max(due, now+int64(i)))}
+	}
+	return s.reschedule(ctx, records, false)
+}
+
+// reschedule cancels delayed batches, or moves those whose Due is not 0, and waits for the commit. It returns the
+// tickets that were still waiting. With freeIDs, the IDs of the cancelled messages may be published again, even if they
+// were cancelled earlier. It changes records.
+func (s *Service) reschedule(ctx context.Context, records []protocol.CancelRecord, freeIDs bool) ([]uint64, error) {
 	st, err := s.host.OpenAvailableForChange()
 	if err != nil {
-		return false, err
+		return nil, err
 	}
-	if !st.Delays().ApplyCancel(&r) && !(freeIDs && st.IDs().Table.HoldsCancelled(r.Index)) {
+	var done []uint64
+	applied := records[:0]
+	for _, r := range records {
+		if st.Delays().ApplyCancel(&r) || freeIDs && st.IDs().Table.HoldsCancelled(r.Index) {
+			applied = append(applied, r)
+			done = append(done, r.Index)
+		}
+	}
+	if len(applied) == 0 {
 		st.Unlock()
-		return false, nil
+		return nil, nil
 	}
 	var key []byte
 	if freeIDs {
 		key = []byte(ids.FreeKey)
 	}
-	index, err := st.AppendCancels(key, r)
+	index, err := st.AppendCancels(key, applied...)
+	if err != nil {
+		st.Unlock()
+		return nil, err
+	}
 	// Cancel the IDs only now. A failed append restores the delays, but not the IDs.
-	if err == nil && r.Due == 0 {
-		st.IDs().Table.Cancel(r.Index, freeIDs)
+	for _, r := range applied {
+		if r.Due == 0 {
+			st.IDs().Table.Cancel(r.Index, freeIDs)
+		}
 	}
 	st.Unlock()
-	if err != nil {
-		return false, err
-	}
-	return true, s.log.WaitDurable(ctx, index)
+	return done, s.log.WaitDurable(ctx, index)
 }
 
 // CancelOne cancels the message of a delayed batch whose ID has that jobwire.HashID, and waits for the commit. It

@@ -164,6 +164,9 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case r.Opcode == protocol.OpScheduleCancel:
 		var m protocol.ScheduleReply
 		return decode(&m) && !m.Done
+	case r.Opcode == protocol.OpScheduleCancelMany:
+		var m protocol.ScheduleTicketsReply
+		return decode(&m) && len(m.Indexes) == 0
 	case r.Opcode == protocol.OpMessageRetry, r.Opcode == protocol.OpMessageDead, r.Opcode == protocol.OpMessagePurge, r.Opcode == protocol.OpMessageCancel:
 		var m jobwire.Report
 		return decode(&m) && !slices.ContainsFunc(m.Items, func(it jobwire.Item) bool { return it.Done })
@@ -192,6 +195,8 @@ func action(r Request) string {
 		return protocol.OpCronDelete.String()
 	case r.Opcode == protocol.OpCronDeclare:
 		return protocol.OpCronPut.String()
+	case r.Opcode == protocol.OpScheduleCancelMany:
+		return protocol.OpScheduleCancel.String()
 	case r.Opcode == protocol.OpUserDefine: // clients choose between the two by the broker's release
 		return protocol.OpUserPut.String()
 	case r.Opcode == protocol.OpScramPut && keys.Decode(r.Args) == nil && keys.Salt == "":

@@ -71,6 +71,32 @@ func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
 
 var _, _ = serve(protocol.OpScheduleFireNow, (*call).scheduleMove), serve(protocol.OpScheduleMove, (*call).scheduleMove)
 
+// scheduleMany serves SCHEDULE_CANCEL_MANY and SCHEDULE_MOVE_MANY.
+func (c *call) scheduleMany(m *protocol.ScheduleTickets) (Reply, error) {
+	moves := c.opcode == protocol.OpScheduleMoveMany
+	if moves != (m.Due != 0) || moves && m.FreeIDs {
+		const detail = "a move needs a time and frees no IDs, and a cancellation has no time"
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: detail}
+	}
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	var reply protocol.ScheduleTicketsReply
+	if moves {
+		reply.Indexes, err = p.Delays().MoveMany(c.ctx, m.Indexes, int64(m.Due))
+	} else {
+		reply.Indexes, err = p.Delays().CancelMany(c.ctx, m.Indexes, m.FreeIDs)
+	}
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
+}
+
+var _ = serve(protocol.OpScheduleCancelMany, (*call).scheduleMany)
+var _ = serve(protocol.OpScheduleMoveMany, (*call).scheduleMany)
+
 var _ = serve(protocol.OpScheduleList, func(c *call, m *protocol.ScheduleList) (Reply, error) {
 	if unknown := m.Flags &^ protocol.ScheduleCountsOnly; unknown != 0 {
 		return nil, UnknownFlags(unknown, "SCHEDULE_LIST's arguments")

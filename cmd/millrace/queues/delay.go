@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -121,30 +123,104 @@ func CountDelayed(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	return errors.Join(verb.Omitted(view), err)
 }
 
-// TicketAct acts on a scheduled message, and reports whether it was still pending.
-type TicketAct func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error)
+// TicketChange is what a command does to delayed messages.
+type TicketChange struct {
+	Done    string     // the word that reports success, such as "cancelled"
+	Due     *time.Time // the new time; nil cancels
+	FreeIDs bool
 
-// EachTicket applies act to each ticket in order and prints the outcomes.
-//
-// Errors: the first error of act; ExitNotFound at the end if a ticket was not pending.
-func EachTicket(ctx context.Context, c *cli.Call, cl *client.Client, tickets []protocol.Ticket, act TicketAct, done string) error {
-	out := c.Rows("ticket", done)
-	var missed []string
-	rows := 0
-	for _, t := range tickets {
-		ok, err := act(ctx, cl, t)
-		if err != nil {
-			err = fmt.Errorf("%s: %w", t, err)
-			if rows > 0 { // no header without rows
-				err = errors.Join(err, out.Flush())
+	// One changes a single message, and reports whether it was still waiting.
+	One func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error)
+}
+
+// apply changes tickets of one partition, and notes for each whether it was still waiting.
+func (ch TicketChange) apply(
+	ctx context.Context, cl *client.Client, tickets []protocol.Ticket, waited map[protocol.Ticket]bool,
+) error {
+	if len(tickets) > 1 {
+		done, err := ch.together(ctx, cl, tickets)
+		if err == nil {
+			for _, t := range tickets {
+				waited[t] = slices.Contains(done, t.Index)
 			}
-			return err
+			return nil
 		}
-		rows++
+		// A cluster with an older node refuses the request, or already its BIND, and changes nothing.
+		tooOld := errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadRequest)
+		if !tooOld || errors.Is(err, protocol.UnknownOutcome) {
+			return fmt.Errorf("%s and %d more: %w", tickets[0], len(tickets)-1, err)
+		}
+	}
+	for _, t := range tickets {
+		ok, err := ch.One(ctx, cl, t)
+		if err != nil {
+			return fmt.Errorf("%s: %w", t, err)
+		}
+		waited[t] = ok
+	}
+	return nil
+}
+
+// together changes tickets of one partition with one request, and returns the indexes of those that were waiting.
+func (ch TicketChange) together(ctx context.Context, cl *client.Client, tickets []protocol.Ticket) ([]uint64, error) {
+	op := protocol.OpScheduleCancelMany
+	ask := protocol.ScheduleTickets{Partition: tickets[0].Partition, FreeIDs: ch.FreeIDs}
+	if ch.Due != nil {
+		op = protocol.OpScheduleMoveMany
+		ask.Due = max(1, protocol.Since(*ch.Due).Value)
+	}
+	for _, t := range tickets {
+		ask.Indexes = append(ask.Indexes, t.Index)
+	}
+	var reply protocol.ScheduleTicketsReply
+	err := raw.Of(cl).Ask(ctx, op, tickets[0].Topic, &ask, &reply)
+	return reply.Indexes, err
+}
+
+// ticketRequests groups tickets into requests: by partition, and within one in the given order.
+func ticketRequests(tickets []protocol.Ticket) (requests [][]protocol.Ticket) {
+	newest := map[protocol.Ticket]int{} // by partition, the index in requests
+	for _, t := range tickets {
+		partition := protocol.Ticket{Topic: t.Topic, Partition: t.Partition}
+		i, found := newest[partition]
+		if !found || len(requests[i]) == protocol.MaxTickets {
+			i = len(requests)
+			newest[partition] = i
+			requests = append(requests, nil)
+		}
+		requests[i] = append(requests[i], t)
+	}
+	return requests
+}
+
+// EachTicket applies a change to the tickets, which must be distinct, and prints the outcomes in their order.
+//
+// Errors: the first error of a request; ExitNotFound at the end if a ticket was not pending.
+func EachTicket(ctx context.Context, c *cli.Call, cl *client.Client, tickets []protocol.Ticket, ch TicketChange) error {
+	waited := map[protocol.Ticket]bool{}
+	var failed error
+	for _, request := range ticketRequests(tickets) {
+		if failed = ch.apply(ctx, cl, request, waited); failed != nil {
+			break
+		}
+	}
+	if len(waited) == 0 { // no header without rows
+		return failed
+	}
+	out := c.Rows("ticket", ch.Done)
+	var missed []string
+	for _, t := range tickets {
+		ok, answered := waited[t]
+		if !answered {
+			continue
+		}
 		out.Add(t.String(), ok)
 		if !ok {
 			missed = append(missed, t.String())
 		}
+	}
+	if failed != nil {
+		return errors.Join(failed, out.Flush())
 	}
 	err := out.Flush()
 	switch {
