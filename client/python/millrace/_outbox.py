@@ -16,9 +16,9 @@ from ._types import (
     ATTEMPTS_HEADER,
     ID_HEADER,
     MAX_ID,
+    MAX_MESSAGE,
     Outgoing,
     Priority,
-    check_length,
     decode,
     key_bytes,
     to_ascii_json,
@@ -94,7 +94,7 @@ def _check_sizes(message: Outgoing, id: str) -> None:
     _check_size("the headers, with the ID,", size, MAX_HEADERS)
     if message.key is not None:
         size += _check_size("key", len(key_bytes(message.key)), MAX_KEY)
-    check_length(size + len(to_bytes(message.value)))
+    _check_size("the message", size + len(to_bytes(message.value)), MAX_MESSAGE)
 
 
 def _encode(message: Outgoing) -> str:

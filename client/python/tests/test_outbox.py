@@ -289,7 +289,7 @@ def test_the_limits_of_the_protocol_apply_before_the_commit(db: psycopg.Connecti
     for name, options in at_the_limits(1).items():
         with pytest.raises(ValueError, match=name):
             PsycopgOutbox().insert("sales", "value", **options)
-    with pytest.raises(MillraceError, match="TOO_LARGE"):
+    with pytest.raises(ValueError, match="message"):
         PsycopgOutbox().insert("sales", bytes(50 << 20))
     for options in at_the_limits(0).values():
         db.execute(*PsycopgOutbox().insert("sales", "value", **options))

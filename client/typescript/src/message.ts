@@ -143,7 +143,7 @@ export interface MessageJSON extends Bytes<'key' | 'value'> {
 export const TIMEOUT_HEADER = 'x-timeout-ms';
 
 /** The highest max_message_bytes. */
-const MAX_MESSAGE_BYTES = 50 << 20;
+export const MAX_MESSAGE_BYTES = 50 << 20;
 
 function tooLarge(bytes: number): MillraceError {
   const detail = `the message has at least ${bytes} bytes, and no topic accepts more than ${MAX_MESSAGE_BYTES}`;

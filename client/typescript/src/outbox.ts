@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto';
 
 import { around, copyMessage, type Hook } from './hook.js';
 import {
-  checkLength, encodeMessage, headersWithTimeout, type MessageOptions, type NewMessage, PRIORITIES, toBytes,
+  encodeMessage, headersWithTimeout, MAX_MESSAGE_BYTES, type MessageOptions, type NewMessage, PRIORITIES, toBytes,
 } from './message.js';
 import { refuseUnknown } from './options.js';
 import { wholeMs } from './time.js';
@@ -62,7 +62,7 @@ function checkSizes(value: unknown, options: MessageOptions, id: string): void {
   }
   checkSize('the headers, with the ID,', size, MAX_HEADERS_BYTES);
   if (options.key != null) size += checkSize('key', toBytes(options.key).length, MAX_KEY_BYTES);
-  checkLength(size + toBytes(value).length);
+  checkSize('the message', size + toBytes(value).length, MAX_MESSAGE_BYTES);
 }
 
 /** Returns a line of a batch. It throws what it can now, because the relay finds a bad row only after the commit. */
