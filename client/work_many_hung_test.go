@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
@@ -43,5 +44,27 @@ func TestWorkManyWithoutATimeoutReportsOnceAllSetsAreHung(t *testing.T) {
 		assert.Contains(t, logged.String(), "HANDLERS_HUNG")
 		stop()
 		require.NoError(t, <-result)
+	})
+}
+
+func TestWorkManyWithoutATimeoutReleasesAHungSetAfterTheDrainTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		w := newSetWorker(t, c, 2, "", client.Visibility(time.Hour), client.DrainTimeout(time.Second))
+		running, stop := context.WithCancel(t.Context())
+		defer stop()
+		opts := client.SetOptions{Size: 2, Wait: time.Hour}
+		err := w.queue.WorkMany(running, opts, func(context.Context, []*client.Delivery) error {
+			stop()
+			time.Sleep(time.Minute) // it ignores its context
+			for _, job := range w.jobs {
+				status, err := w.queue.Status(t.Context(), job)
+				assert.NoError(t, err)
+				assert.Equal(t, protocol.StateReady, status.State)
+			}
+			return nil
+		})
+		require.ErrorContains(t, err, "2 unfinished messages")
+		require.Equal(t, protocol.StateReady, w.status(0).State, "the late result counts for nothing")
 	})
 }

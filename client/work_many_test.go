@@ -216,6 +216,34 @@ func TestWorkManyInterceptsEachJob(t *testing.T) {
 	})
 }
 
+func TestAnInterceptorThatHoldsOneJobDoesNotDelayTheAcksOfItsSet(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client(client.InterceptHandlers(func(next client.Handler) client.Handler {
+			return func(ctx context.Context, d *client.Delivery) error {
+				err := next(ctx, d)
+				if d.Offset == 0 {
+					time.Sleep(2 * time.Second)
+				}
+				return err
+			}
+		}))
+		w := newSetWorker(t, c, 2, "", client.Visibility(time.Hour))
+		var working sync.WaitGroup
+		defer working.Wait()
+		working.Go(func() {
+			opts := client.SetOptions{Size: 2, Wait: time.Hour}
+			// The set ends after the stop, so that no request for more jobs takes the ack along.
+			w.workFor(time.Second/2, opts, func(context.Context, []*client.Delivery) error {
+				time.Sleep(time.Second)
+				return nil
+			})
+		})
+		testenv.Sleep(time.Second + 50*time.Millisecond)
+		require.Equal(t, protocol.StateLeased, w.status(0).State)
+		require.Equal(t, protocol.StateAcked, w.status(1).State)
+	})
+}
+
 func TestWorkManyWarnsOfSettingsThatWorkAgainstSets(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		logged := &system.Output{}

@@ -34,3 +34,10 @@ func TestParsingALineAllocatesOnlyItsObject(t *testing.T) {
 	})
 	require.LessOrEqual(t, allocations, 1.0)
 }
+
+// Each member takes about ten times the memory of its text.
+func TestALineWithTooManyFieldsIsNotReadToItsEnd(t *testing.T) {
+	object, err := parseJSONObject([]byte(`{`+strings.Repeat(`"":0,`, 2*maxFields)+`"":0}`), maxFields)
+	require.NoError(t, err)
+	require.Len(t, object, maxFields)
+}
