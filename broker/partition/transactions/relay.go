@@ -93,6 +93,7 @@ func (x *State) startRoute(to txn.Target) {
 // left, the source is retired or ctx ends. A decided transaction must not be lost, so a failure is retried with growing
 // pauses. Only if the target's topic was deleted are the messages dropped.
 func (l route) run(ctx context.Context, relay Relay) {
+	concurrent.GrowStackTo8KiB() // for an append to the target
 	s := l.from
 	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
 	for pause := relayPause; ctx.Err() == nil; {
