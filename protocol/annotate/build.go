@@ -578,12 +578,17 @@ func absent(p Part) string {
 // derived reports whether a field is one that Build computes by itself, such as a size, a count or the checksum. Source
 // leaves those fields out of its words.
 func derived(p Part) bool {
-	for _, suffix := range []string{"magic", "keySize", "payloadSize", ".count", "keyLen", "headersLen", "valueLen", "nameLen", "tail.check", "prelude.flags"} {
+	for _, suffix := range []string{
+		"magic", "keySize", "payloadSize", "keyLen", "headersLen", "valueLen", "nameLen", "tail.check", "prelude.flags",
+	} {
 		if strings.HasSuffix(p.Name, suffix) {
 			return true
 		}
 	}
-	return strings.HasSuffix(p.Name, ".size") && len(p.Bytes) == 2
+	// A message may have a field of its own with one of these names, which only its width tells apart.
+	isStringSize := strings.HasSuffix(p.Name, ".size") && len(p.Bytes) == 2
+	isListCount := strings.HasSuffix(p.Name, ".count") && len(p.Bytes) == 4
+	return isStringSize || isListCount
 }
 
 // sourceNumber formats a numeric field for Source: by its name if exactly this value has one, and otherwise in decimal.
