@@ -9,6 +9,7 @@ from typing import NamedTuple, get_args
 
 from ._batch import encode_line, timeout_header
 from ._durations import Duration, milliseconds, seconds
+from ._errors import MillraceError
 from ._hook import Hook, publishing
 from ._http import backoff
 from ._queues import PublishOptions, Queues, TaskCall, new_id
@@ -99,7 +100,10 @@ def _check_sizes(message: Outgoing, id: str) -> None:
 
 def _encode(message: Outgoing) -> str:
     id = str(message.id)
-    _check_sizes(message, id)
+    try:
+        _check_sizes(message, id)
+    except MillraceError as error:  # a part is too large to be encoded
+        raise ValueError(error.detail) from None
     if message.priority and message.priority not in get_args(Priority):
         raise ValueError(f"priority must be one of {', '.join(get_args(Priority))}")
     timing = {}

@@ -59,7 +59,7 @@ class Blocking(unittest.TestCase):
         self.addCleanup(tracemalloc.stop)
         for value in values:
             self.assertRaisesRegex(MillraceError, "^TOO_LARGE", self.client.publish, self.topic, value)
-            self.assertRaisesRegex(MillraceError, "^TOO_LARGE", PsycopgOutbox().insert, self.topic, value)
+            self.assertRaisesRegex(ValueError, "no topic accepts", PsycopgOutbox().insert, self.topic, value)
             with self.assertRaisesRegex(MillraceError, "^TOO_LARGE"):
                 self.client.ensure_schedule(self.topic, "s", value, every=60)
             with self.assertRaisesRegex(BatchError, "1 of 2 messages failed; at index 0: TOO_LARGE"):

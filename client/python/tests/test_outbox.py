@@ -289,8 +289,9 @@ def test_the_limits_of_the_protocol_apply_before_the_commit(db: psycopg.Connecti
     for name, options in at_the_limits(1).items():
         with pytest.raises(ValueError, match=name):
             PsycopgOutbox().insert("sales", "value", **options)
-    with pytest.raises(ValueError, match="message"):
-        PsycopgOutbox().insert("sales", bytes(50 << 20))
+    for size in 50 << 20, (50 << 20) + 1:
+        with pytest.raises(ValueError, match="message"):
+            PsycopgOutbox().insert("sales", bytes(size))
     for options in at_the_limits(0).values():
         db.execute(*PsycopgOutbox().insert("sales", "value", **options))
     assert drain_outbox(db, millrace_client) == 4

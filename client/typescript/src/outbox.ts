@@ -1,6 +1,7 @@
 // Publishing in a transaction of PostgreSQL: the rows of an outbox table, which a relay publishes.
 import { randomUUID } from 'node:crypto';
 
+import { isTooLarge } from './errors.js';
 import { around, copyMessage, type Hook } from './hook.js';
 import {
   encodeMessage, headersWithTimeout, MAX_MESSAGE_BYTES, type MessageOptions, type NewMessage, PRIORITIES, toBytes,
@@ -70,8 +71,13 @@ function encodeRow({ value, delayMs, ...options }: NewMessage): string {
   const id = idOf(options); // a hook may have removed it
   if (typeof id !== 'string' || Buffer.byteLength(id) > MAX_ID_BYTES) throw new TypeError(`id must be a string of at most ${MAX_ID_BYTES} bytes`);
   if (options.priority && !PRIORITIES.includes(options.priority)) throw new TypeError(`priority must be one of ${PRIORITIES.join(', ')}`);
-  const line = encodeMessage(value, { ...options, id }, []);
-  checkSizes(value, options, id);
+  let line: string;
+  try {
+    line = encodeMessage(value, { ...options, id }, []);
+    checkSizes(value, options, id);
+  } catch (error) {
+    throw isTooLarge(error) ? new RangeError(error.detail) : error; // as for the other limits
+  }
   const delay = wholeMs('delayMs', delayMs ?? 0);
   if (delay === 0) return line;
   if (delay > MAX_DELAY_DAYS * DAY_MS) throw new RangeError(`delayMs must be at most ${MAX_DELAY_DAYS} days`);

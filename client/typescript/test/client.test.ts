@@ -52,7 +52,7 @@ await test('a value that no topic allows is refused before it is encoded', async
   for (const value of [unencodable, 'x'.repeat(length), 'é'.repeat(length / 2 + 1)]) {
     await assert.rejects(client.publish('huge', value), refusal);
     await assert.rejects(client.ensureSchedule('huge', 's', value, { everyMs: 60_000 }), refusal);
-    await assert.rejects(new Outbox().insert('huge', value), refusal);
+    await assert.rejects(new Outbox().insert('huge', value), { name: 'RangeError', message: refusal.detail });
     await assert.rejects(client.publishMany('huge', [{ value }, { value: 'small' }]), ({ results }: BatchError) => {
       assert.deepEqual(results.map(result => ('code' in result ? result.code : 'stored')), ['TOO_LARGE', 'stored']);
       return true;
