@@ -2,15 +2,12 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/binding"
-	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
 // ScheduleFilter selects scheduled batches. The zero value selects all.
@@ -101,8 +98,7 @@ func (c *Client) MoveScheduled(ctx context.Context, topic string, partition uint
 	return c.reschedule(ctx, protocol.OpScheduleMove, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index, Due: unixNanos(due)})
 }
 
-// reschedule sends a request about a ticket, and retries it after an unknown outcome. A retry that reports Done is
-// conclusive. One that does not leaves the outcome unknown, because the first request may have taken effect.
+// reschedule sends a request about a ticket, and reports whether the ticket was still waiting.
 func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint16, topic string, m protocol.ScheduleTicket) (bool, error) {
 	if err := protocol.ValidTopic(topic); err != nil {
 		return false, err
@@ -110,29 +106,13 @@ func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint1
 	if m.Index == 0 {
 		return false, &protocol.Error{Code: protocol.BadRequest, Detail: "ticket 0: indexes start at 1"}
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.peer.RequestTimeout)
-	defer cancel()
-	args := m.AppendTo(nil)
-	// Bind all attempts to the same topic, because a new topic of that name would reuse the ticket numbers.
-	ctx = binding.NewSender(ctx, op, flags, args).Share(ctx)
-	var unknownErr error
-	for {
-		var reply protocol.ScheduleReply
-		payload, err := c.link.Request(ctx, op, flags, topic, args)
-		if err == nil {
-			err = reply.Decode(payload)
-		}
-		switch {
-		case errors.Is(err, protocol.UnknownOutcome) && ctx.Err() == nil:
-			unknownErr = err
-			continue
-		case err != nil && unknownErr != nil:
-			return false, rpc.UnknownOutcome(fmt.Errorf("%w; then: %w", unknownErr, err))
-		case err == nil && !reply.Done && unknownErr != nil:
-			return false, fmt.Errorf("%w; on retry, %v was no longer waiting", unknownErr, protocol.Ticket{Topic: topic, Partition: m.Partition, Index: m.Index})
-		}
-		return reply.Done, err
+	var reply protocol.ScheduleReply
+	unanswered, err := c.link.Reschedule(ctx, op, flags, topic, m.AppendTo(nil), &reply)
+	if err == nil && !reply.Done && unanswered != nil {
+		ticket := protocol.Ticket{Topic: topic, Partition: m.Partition, Index: m.Index}
+		return false, fmt.Errorf("%w; on retry, %v was no longer waiting", unanswered, ticket)
 	}
+	return reply.Done, err
 }
 
 // unixNanos returns t in ns since 1970, clamped to the years 1970 to 2262. It never returns 0, which means "no time".

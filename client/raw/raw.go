@@ -33,6 +33,16 @@ func (c Client) Ask(
 	return wire.LinkOf(c.Client).Ask(ctx, op, key, ask, answer)
 }
 
+// RescheduleMany sends SCHEDULE_CANCEL_MANY or SCHEDULE_MOVE_MANY, and returns the indexes for which it took effect. It
+// retries after an unknown outcome, which it then returns as unanswered: that is the outcome of the other tickets.
+func (c Client) RescheduleMany(
+	ctx context.Context, op protocol.Opcode, topic string, ask *protocol.ScheduleTickets,
+) (done []uint64, unanswered, err error) {
+	var reply protocol.ScheduleTicketsReply
+	unanswered, err = wire.LinkOf(c.Client).Reschedule(ctx, op, 0, topic, ask.AppendTo(nil), &reply)
+	return reply.Indexes, unanswered, err
+}
+
 // Frames yields the whole frames of one partition (OfPartition; default 0) that hold records between From and Until.
 // The first frame may start before From and the last may end after Until. MaxRecords stops after the frame that reaches
 // it. Control records are omitted, and LZ4, DEFLATE and Kafka batches are yielded decompressed. A frame is valid until

@@ -78,3 +78,52 @@ func TestAnOlderClusterGetsOneTicketAtATime(t *testing.T) {
 		require.Equal(t, "ticket,cancelled\n"+tickets[0]+",true\nt/0#77,false\n"+tickets[1]+",true\n", got.stdout)
 	})
 }
+
+func TestManyTicketsSurviveALostAnswer(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var b *brokertest.Broker
+		var loseAnswer atomic.Bool
+		drop := func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync && loseAnswer.Swap(false) {
+				b.DropConnections()
+			}
+			return nil
+		}
+		b = testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, drop) }})
+		tickets := delayedTickets(t, b, "a\nb\n")
+		lossy := func(command string) (code int, stdout, stderr string) {
+			testenv.Sleep(settle)
+			loseAnswer.Store(true)
+			got := talk(b, "", slices.Concat(strings.Fields("delay "+command+" -o csv"), tickets)...)
+			require.False(t, loseAnswer.Load())
+			return int(got.code), got.stdout, got.stderr
+		}
+		moved := "ticket,moved\n" + tickets[0] + ",true\n" + tickets[1] + ",true\n"
+
+		code, stdout, stderr := lossy("move --at +2h")
+		require.Zero(t, code, stderr)
+		require.Equal(t, moved, stdout)
+
+		code, stdout, stderr = lossy("move --at +3h t/0#77")
+		require.NotZero(t, code)
+		require.Equal(t, moved, stdout)
+		require.Regexp(t, "t/0#77: .*UNKNOWN_OUTCOME.*no longer waiting", stderr)
+
+		// The first attempt cancels them, so the retry must not report that they were not cancelled.
+		code, stdout, stderr = lossy("cancel")
+		require.NotZero(t, code)
+		require.Empty(t, stdout)
+		require.Regexp(t, strings.Join(tickets, ", ")+": .*UNKNOWN_OUTCOME.*no longer waiting", stderr)
+	})
+}
+
+func TestAFailedRequestNamesItsTickets(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		tickets := delayedTickets(t, b, strings.Repeat("a\n", 13))
+		b.Fail("SCHEDULE_CANCEL_MANY", 1, protocol.TooLarge)
+		got := talk(b, "", append([]string{"delay", "cancel"}, tickets...)...)
+		named := strings.Join(tickets[:10], ", ")
+		require.Contains(t, got.stderr, named+" and 3 more of that partition, up to "+tickets[12])
+	})
+}

@@ -138,17 +138,11 @@ func (ch TicketChange) apply(
 	ctx context.Context, cl *client.Client, tickets []protocol.Ticket, waited map[protocol.Ticket]bool,
 ) error {
 	if len(tickets) > 1 {
-		done, err := ch.together(ctx, cl, tickets)
-		if err == nil {
-			for _, t := range tickets {
-				waited[t] = slices.Contains(done, t.Index)
-			}
-			return nil
-		}
+		err := ch.together(ctx, cl, tickets, waited)
 		// A cluster with an older node refuses the request, or already its BIND, and changes nothing.
 		tooOld := errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadRequest)
 		if !tooOld || errors.Is(err, protocol.UnknownOutcome) {
-			return fmt.Errorf("%s and %d more: %w", tickets[0], len(tickets)-1, err)
+			return err
 		}
 	}
 	for _, t := range tickets {
@@ -161,8 +155,10 @@ func (ch TicketChange) apply(
 	return nil
 }
 
-// together changes tickets of one partition with one request, and returns the indexes of those that were waiting.
-func (ch TicketChange) together(ctx context.Context, cl *client.Client, tickets []protocol.Ticket) ([]uint64, error) {
+// together is apply with one request.
+func (ch TicketChange) together(
+	ctx context.Context, cl *client.Client, tickets []protocol.Ticket, waited map[protocol.Ticket]bool,
+) error {
 	op := protocol.OpScheduleCancelMany
 	ask := protocol.ScheduleTickets{Partition: tickets[0].Partition, FreeIDs: ch.FreeIDs}
 	if ch.Due != nil {
@@ -172,9 +168,39 @@ func (ch TicketChange) together(ctx context.Context, cl *client.Client, tickets 
 	for _, t := range tickets {
 		ask.Indexes = append(ask.Indexes, t.Index)
 	}
-	var reply protocol.ScheduleTicketsReply
-	err := raw.Of(cl).Ask(ctx, op, tickets[0].Topic, &ask, &reply)
-	return reply.Indexes, err
+	done, unanswered, err := raw.Of(cl).RescheduleMany(ctx, op, tickets[0].Topic, &ask)
+	if err != nil {
+		return fmt.Errorf("%s: %w", ticketsInWords(tickets), err)
+	}
+	var unknown []protocol.Ticket
+	for _, t := range tickets {
+		isDone := slices.Contains(done, t.Index)
+		if isDone || unanswered == nil {
+			waited[t] = isDone
+		} else {
+			unknown = append(unknown, t)
+		}
+	}
+	if len(unknown) > 0 {
+		return fmt.Errorf("%s: %w; on retry, no longer waiting", ticketsInWords(unknown), unanswered)
+	}
+	return nil
+}
+
+// maxNamedTickets is how many tickets the error of a request names.
+const maxNamedTickets = 10
+
+// ticketsInWords names the first tickets of one partition, and counts the others.
+func ticketsInWords(tickets []protocol.Ticket) string {
+	var names []string
+	for _, t := range tickets[:min(len(tickets), maxNamedTickets)] {
+		names = append(names, t.String())
+	}
+	words := strings.Join(names, ", ")
+	if more := len(tickets) - len(names); more > 0 {
+		return fmt.Sprintf("%s and %d more of that partition, up to %s", words, more, tickets[len(tickets)-1])
+	}
+	return words
 }
 
 // ticketRequests groups tickets into requests: by partition, and within one in the given order.
