@@ -159,8 +159,18 @@ func (x *exchange) deny(view *auth.View, what string, lacks *neededRight, name s
 	}
 	e.Hint = permission.Need{User: user, Host: x.clientHost(), Right: lacks.right, On: lacks.on, Name: name}.Hint(view)
 	x.options.Guard.Audit(guard.Event{Kind: guard.AuditDenied, User: user, Peer: x.peer.addr.String(), What: what, On: on, Why: permission.AuditReason(e)})
-	if x.r.Header.Get("Expect") == "" { // many clients read no response before they have sent the whole body
-		_, _ = io.CopyN(io.Discard, x.r.Body, maxBatchBytes) // the refusal stands, however the body ends
+	longestBody := int64(maxBatchBytes)
+	if what == topicWriter.what {
+		longestBody = longestLineOfAnyTopic
 	}
+	x.drain(longestBody)
 	return e
+}
+
+// drain discards up to limit bytes of the body of a refused request, because many clients read no response before they
+// have sent the whole body. A client that waits for 100 Continue has sent none.
+func (x *exchange) drain(limit int64) {
+	if x.r.Header.Get("Expect") == "" {
+		_, _ = io.CopyN(io.Discard, x.r.Body, limit) // the refusal stands, however the body ends
+	}
 }

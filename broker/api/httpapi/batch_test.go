@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"encoding/base64"
 	"fmt"
 	"slices"
 	"strings"
@@ -42,20 +43,61 @@ func TestEachLineOfABatchHasItsOwnOptionsAndOutcome(t *testing.T) {
 	})
 }
 
+// announceBatch sends only the head of a request, and returns the first response.
+func (a *api) announceBatch(length int) reply {
+	const head = "%s HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"
+	return a.readReply(a.raw(fmt.Sprintf(head, postBatch, length)))
+}
+
+// sendWholeBatch reads the response only once it has sent the whole body, and requires that it could.
+func (a *api) sendWholeBatch(headers string, mebibytes int) reply {
+	const head = "%s HTTP/1.1\r\nHost: localhost\r\n%sContent-Length: %d\r\n\r\n"
+	c := a.raw(fmt.Sprintf(head, postBatch, headers, mebibytes<<20))
+	part := make([]byte, 1<<20)
+	for range mebibytes {
+		_, err := c.Write(part)
+		require.NoError(a.t, err)
+	}
+	return a.readReply(c)
+}
+
+func TestARefusedLongLineCreatesNoTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.sendWholeBatch("", 30).problem(413, "TOO_LARGE", "request body").has("limit", "16777216")
+		a.do("GET /v1/topics/t").problem(404, "UNKNOWN_TOPIC", "")
+	})
+}
+
+func TestALongLineWithoutTheRightToWriteGetsItsRefusal(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		login := base64.StdEncoding.EncodeToString([]byte("viewer:" + password))
+		require.Equal(t, 403, s.sendWholeBatch("Authorization: Basic "+login+"\r\n", 30).StatusCode)
+	})
+}
+
+func TestALongLineTakesItsMemoryBeforeItIsRead(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		line := `{"value_base64":"` + strings.Repeat("eHh4", 13_000_000/3) + `"}` // takes 41.3 MiB
+		a.topic("t", 1)
+		a.ok("PATCH /v1/topics/t", `{"settings":{"max_message_bytes":13000100}}`)
+		require.NoError(t, a.server.Occupy((256-42)<<20))
+		a.ok(postBatch, line)
+		require.NoError(t, a.server.Occupy(1<<20))
+		a.announceBatch(len(line)).problem(429, "THROTTLED", "")
+		a.sendWholeBatch("", 17).problem(429, "THROTTLED", "")
+	})
+}
+
 func TestABatchOfOneLineHasTheLimitOfItsTopic(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
-		announce := func(length int) reply {
-			const head = "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
-			return a.readReply(a.raw(fmt.Sprintf(head, postBatch, length)))
-		}
 		line := `{"id":"x","value_base64":"` + strings.Repeat("eHh4", 13_000_000/3) + `"}`
 		a.topic("t", 1)
 		a.ok(postBatch, `{"value":"small"}`)
-		refused := announce(len(line)).problem(413, "TOO_LARGE", "request body").has("limit", "16777216")
+		refused := a.announceBatch(len(line)).problem(413, "TOO_LARGE", "request body").has("limit", "16777216")
 		require.Contains(t, refused.get("hint"), "max_message_bytes, which is 1048576")
 
 		a.ok("PATCH /v1/topics/t", `{"settings":{"max_message_bytes":13000100}}`)
-		announce(19_000_000).problem(413, "TOO_LARGE", "request body")
+		a.announceBatch(19_000_000).problem(413, "TOO_LARGE", "request body")
 		a.do(postBatch, `{"value":"small"}`, line).problem(413, "TOO_LARGE", "several messages")
 		a.ok(postBatch, line).has("results.*.offset", "1")
 	})

@@ -150,10 +150,8 @@ func publishBatch(x *exchange, s *session, in *batchInput) (out publishedBatch, 
 // its result, and the others are listed in b.valid. Only a body that is unreadable, empty or too large fails the whole
 // request.
 func (b *batch) read(x *exchange) error {
-	if err := b.checkLength(x); err != nil {
-		return err
-	}
-	body, err := x.readText(max(maxBatchBytes, x.r.ContentLength), "http_batch")
+	isLongLine := x.r.ContentLength > maxBatchBytes
+	body, err := b.readBody(x, isLongLine)
 	if err != nil {
 		return err
 	}
@@ -173,9 +171,11 @@ func (b *batch) read(x *exchange) error {
 	if len(lines) == 0 {
 		return badRequest("the batch has no messages")
 	}
-	// The body is held twice more: decoded, and then in frames.
-	if err := x.share.Reserve(2*len(body) + len(lines)*lineOverhead); err != nil {
-		return err
+	if !isLongLine {
+		// The body is held twice more: decoded, and then in frames.
+		if err := x.share.Reserve(2*len(body) + len(lines)*lineOverhead); err != nil {
+			return err
+		}
 	}
 	b.messages = make([]newMessage, len(lines))
 	b.results = make([]publishResult, len(lines))
@@ -194,24 +194,50 @@ func (b *batch) read(x *exchange) error {
 	return nil
 }
 
-// checkLength refuses a body, before it is read, that is too long both for a batch and for one message of the topic.
-func (b *batch) checkLength(x *exchange) error {
-	length := x.r.ContentLength
-	if length <= maxBatchBytes {
-		return nil
+// readBody reads the request's body.
+func (b *batch) readBody(x *exchange, isLongLine bool) (body []byte, err error) {
+	if !isLongLine {
+		return x.readText(maxBatchBytes, "http_batch")
 	}
-	facts, err := b.session.Inspect(x.publishContext(), b.topic, true) // a cached limit may have been raised since
+	err = b.admitLongLine(x)
+	if err == nil {
+		body, err = x.readText(x.r.ContentLength, "http_batch")
+	}
+	if err != nil {
+		x.share.ReleaseBody()
+		x.drain(longestLineOfAnyTopic)
+	}
+	return body, err
+}
+
+var longestLineOfAnyTopic = longestLine(protocol.MaxMessageBytes)
+
+// longestLine returns the most bytes that a line may have if its topic accepts messages of that size.
+func longestLine(maxMessage int) int64 {
+	return int64(base64.StdEncoding.EncodedLen(maxMessage) + lineFieldBytes)
+}
+
+// admitLongLine prepares to read a body that is too long for a batch, and refuses it if it is also too long for one
+// message of the topic. All its memory is taken before it is read.
+func (b *batch) admitLongLine(x *exchange) error {
+	length := x.r.ContentLength
+	facts, err := b.session.Inspect(x.publishContext(), b.topic, false) // a cached limit may have been raised since
+	if errors.Is(err, protocol.UnknownTopic) {
+		return tooLarge("request body", length, maxBatchBytes, "http_batch")
+	}
 	if err != nil {
 		return err
 	}
-	longestLine := int64(base64.StdEncoding.EncodedLen(int(facts.MaxMessage)) + lineFieldBytes)
-	if length <= longestLine {
-		return nil
+	if limit := longestLine(int(facts.MaxMessage)); length > limit {
+		p := problemOf(tooLarge("request body", length, max(maxBatchBytes, limit), "http_batch"))
+		p.Hint = fmt.Sprintf("send fewer messages, or for a single one raise the topic's max_message_bytes, which is %d",
+			facts.MaxMessage)
+		return p
 	}
-	p := problemOf(tooLarge("request body", length, max(maxBatchBytes, longestLine), "http_batch"))
-	p.Hint = fmt.Sprintf("send fewer messages, or for a single one raise the topic's max_message_bytes, which is %d",
-		facts.MaxMessage)
-	return p
+	x.share.Presized = true
+	// The message is held decoded, and then in a frame. One that exceeds the topic's limit gets no frame.
+	decoded := min(int(length), int(facts.MaxMessage))
+	return x.share.Reserve(2*decoded + lineOverhead)
 }
 
 // parse decodes one line, which has its own partition, times, priority and ID.

@@ -103,6 +103,7 @@ type Share struct {
 	Settles   bool          // the request ends jobs, so it may use a reserve
 
 	AdmitBody func(n int) error // may refuse n more bytes of memory for ReadBody; nil = only the budget does
+	Presized  bool              // ReadBody takes the memory for all of Content-Length before it reads
 
 	reserved int64 // of inflight
 	allowed  int64 // of Allowance
@@ -224,7 +225,8 @@ func (x *Share) Reserve(n int) error {
 	return nil
 }
 
-// ReadBody reads at most limit bytes. Memory grows with what arrives, not with what Content-Length announces.
+// ReadBody reads at most limit bytes. Unless Presized is set, memory grows with what arrives, not with what
+// Content-Length announces.
 func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 	size := x.R.ContentLength
 	if size == 0 {
@@ -240,13 +242,17 @@ func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
 	if size < 0 {
 		size = limit
 	}
+	first := int64(32 << 10)
+	if x.Presized {
+		first = max(first, x.R.ContentLength+1)
+	}
 	from := pacedReader{x: x, left: readStep, deadline: time.Now().Add(ioTimeout)}
 	var body []byte
 	for {
 		if len(body) == cap(body) {
 			// One byte more than size leaves room for the read that finds the end, or that shows the body to be too
 			// long.
-			grown := int(min(size+1, max(32<<10, 4*int64(len(body)))))
+			grown := int(min(size+1, max(first, 4*int64(len(body)))))
 			if x.AdmitBody != nil {
 				if err := x.AdmitBody(grown); err != nil {
 					x.noteShortage()
