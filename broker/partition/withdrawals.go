@@ -40,11 +40,16 @@ func (p *Core) QueueOutcomes(generations []uint32) map[string]settingrules.Outco
 		return nil
 	}
 	defer st.Unlock()
+	return st.queueOutcomes(generations)
+}
+
+// queueOutcomes does not wait for a queue's backfill or filter, so that one queue cannot delay a list.
+func (st *state) queueOutcomes(generations []uint32) map[string]settingrules.Outcomes {
 	byName := make(map[string]settingrules.Outcomes)
 	for _, generation := range generations {
 		if q := st.queues[generation]; q != nil {
 			w := q.reportedWithdrawals()
-			byName[q.spec.Name] = settingrules.Outcomes{Generation: generation, Partition: p.number,
+			byName[q.spec.Name] = settingrules.Outcomes{Generation: generation, Partition: st.part.number,
 				Cancelled: w.Cancelled, Purged: w.Purged, Replaced: w.Superseded, Skipped: w.Skipped}
 		}
 	}

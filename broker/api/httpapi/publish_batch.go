@@ -223,7 +223,9 @@ func (b *batch) admitLongLine(x *exchange) error {
 	length := x.r.ContentLength
 	facts, err := b.session.Inspect(x.publishContext(), b.topic, false) // a cached limit may have been raised since
 	if errors.Is(err, protocol.UnknownTopic) {
-		return tooLarge("request body", length, maxBatchBytes, "http_batch")
+		p := problemOf(tooLarge("request body", length, maxBatchBytes, "http_batch"))
+		p.Hint = "send fewer messages, or for a single one create the topic first, with a high enough max_message_bytes"
+		return p
 	}
 	if err != nil {
 		return err

@@ -228,9 +228,12 @@ func (w *worker) takeFrom(c *claim) error {
 	limit := w.size.limit
 	if c.trouble.isolated() {
 		limit = min(limit, c.trouble.limit)
+	} else {
+		// The handler does not get these. Compaction may have removed some, so a search must not count on them.
+		limit += c.lettersInARow(b.first)
 	}
 	before := w.records
-	damage := w.decode(b, limit+c.lettersInARow(b.first)) // the handler does not get those
+	damage := w.decode(b, limit)
 	if postponed := w.omitLetters(c, before); postponed {
 		c.turn = 0 // it comes first in the next call
 		m.settle(b)
