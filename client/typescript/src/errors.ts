@@ -1,4 +1,4 @@
-import type { Published } from './message.js';
+import type { Published } from './position.js';
 import { wholeMs } from './time.js';
 
 /** A request failed. `code` is the broker's, or UNAVAILABLE; `status` is 0 without a response. */

@@ -4,7 +4,10 @@ import { isAnyArrayBuffer } from 'node:util/types';
 
 import { MillraceError } from './errors.js';
 import { refuseUnknown } from './options.js';
+import type { Position } from './position.js';
 import { encodeDuration, limitMs, MAX_TIMER_MS } from './time.js';
+
+export type { Position, Published } from './position.js';
 
 export type Priority = 'critical' | 'high' | 'normal' | 'low' | 'background';
 
@@ -70,20 +73,6 @@ export interface Page {
   messages: Message[];
   cursor: string;
   more: boolean;
-}
-
-/** Where a message is. A delayed one has a ticket instead of an offset. */
-export interface Position {
-  partition: number;
-  offset?: number;
-  ticket?: number;
-  /** Tells the topic from a later one with the same name. In decimal, or in hexadecimal from the command line. */
-  topicId?: string;
-}
-
-export interface Published extends Position {
-  duplicate: boolean;
-  cancelled: boolean;
 }
 
 /** A job's state in one queue. */

@@ -42,9 +42,9 @@ func (jsonAnswer) Decode(src []byte) error {
 	return json.Unmarshal([]byte(reply.JSON), new(json.RawMessage))
 }
 
-func inspections() []inspection {
+func (w *admin) inspections() []inspection {
 	queue := &protocol.SubscriptionName{Name: idleQueue}
-	return []inspection{
+	always := []inspection{
 		{protocol.OpPreflight, adminTopic, rpc.PreflightOf(protocol.OpTopicDelete, 0, nil), new(rpc.PreflightReply)},
 		{protocol.OpRehearse, adminTopic, &rpc.Rehearsal{Request: *rpc.PreflightOf(protocol.OpTopicAlter, 0, nil)}, nil},
 		{protocol.OpTopicList, "", new(protocol.TopicList), new(protocol.TopicListReply)},
@@ -69,15 +69,20 @@ func inspections() []inspection {
 		{protocol.OpRecordTimes, adminTopic, new(kafkawire.RecordTimesRequest), nil},
 		{protocol.OpRemovalPreview, adminTopic, &settingrules.RemovalQuery{Settings: protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 1000}}}, new(settingrules.Removal)},
 		{protocol.OpCompactionExplain, adminTopic, new(settingrules.CompactionInquiry), new(settingrules.CompactionExplanation)},
-		{protocol.OpQueueContent, adminTopic, &settingrules.QueueContentQuery{Name: idleQueue}, new(settingrules.QueueContent)},
-		{protocol.OpLossPreview, adminTopic, &settingrules.LossQuery{Before: 10}, new(settingrules.Losses)},
-		{protocol.OpQueueOutcomes, adminTopic, &settingrules.OutcomesQuery{Generations: []uint32{1}},
-			new(settingrules.OutcomesReply)},
 		{protocol.OpDrain, "", new(adminwire.Drain), new(adminwire.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
 		{protocol.OpHealth, "", new(adminwire.Health), new(adminwire.HealthReply)},
 		{protocol.OpConns, "", new(adminwire.ConnsList), new(adminwire.ConnsReply)},
 	}
+	if w.UpgradeHeld() { // it refuses the others
+		return always
+	}
+	return append(always, []inspection{
+		{protocol.OpQueueContent, adminTopic, &settingrules.QueueContentQuery{Name: idleQueue}, new(settingrules.QueueContent)},
+		{protocol.OpLossPreview, adminTopic, &settingrules.LossQuery{Before: 10}, new(settingrules.Losses)},
+		{protocol.OpQueueOutcomes, adminTopic, &settingrules.OutcomesQuery{Generations: []uint32{1}},
+			new(settingrules.OutcomesReply)},
+	}...)
 }
 
 // requestFor returns the request that sends an inspection.
@@ -88,12 +93,12 @@ func (w *admin) requestFor(i inspection) Request {
 }
 
 func (w *admin) inspectAnything(ctx context.Context, rng *rand.Rand) {
-	i := OneOf(rng, inspections()...)
+	i := OneOf(rng, w.inspections()...)
 	_, _ = w.operators.Try(ctx, rng, i.op.String(), w.requestFor(i)) // Try judges the error
 }
 
 func (w *admin) inspectEverything(ctx context.Context) error {
-	for _, i := range inspections() {
+	for _, i := range w.inspections() {
 		err := Eventually(ctx, func() error {
 			_, err := w.requestFor(i)(ctx, w.operators.Admin)
 			return err
