@@ -1,11 +1,7 @@
 """Errors of requests, and the exceptions with which a handler settles its job."""
 
-from typing import TYPE_CHECKING
-
 from ._durations import Duration, seconds
-
-if TYPE_CHECKING:  # that module imports this one
-    from ._types import Fields, Published
+lazy from ._types import Fields, Published  # that module imports this one
 
 LIMIT_CODES = {"THROTTLED", "QUOTA", "NO_SPACE"}  # the broker works, and accepts the request when it has room
 LIMIT_PREFIX = "a limit refused the settlement: "
