@@ -24,8 +24,8 @@ const (
 
 	// A member that has caught up starts a call at most every callSpacing, or every spacingPerCall times the last one's
 	// duration if that is less. Otherwise it would keep its database busy with a transaction for each record.
-	callSpacing    = 2 * time.Millisecond
-	spacingPerCall = 5
+	callSpacing    = 4 * time.Millisecond
+	spacingPerCall = 4
 
 	// commitPause is the least time between automatic commits. Each costs the broker a flush, for which publishes
 	// would wait, and a handler that keeps up is called for almost every message.
