@@ -1,12 +1,21 @@
-package settingrules
+package settingrules_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 func TestFoldedLossesKeepTheirSum(t *testing.T) {
-	losses := []Loss{{"a", 2, false}, {"b", 3, false}, {"", 9, false}, {"a", 2, true}, {"c", 1, false}}
-	require.Equal(t, []Loss{{"a", 4, true}, {"b", 3, false}, {"", 10, false}}, FoldLosses(losses, 3))
+	losses := []settingrules.Loss{
+		{Name: "a", Count: 2},
+		{Name: "b", Count: 3},
+		{Count: 9},
+		{Name: "a", Count: 2, AtMost: true},
+		{Name: "c", Count: 1},
+	}
+	want := []settingrules.Loss{{Name: "a", Count: 4, AtMost: true}, {Name: "b", Count: 3}, {Count: 10}}
+	require.Equal(t, want, settingrules.FoldLosses(losses, 3))
 }

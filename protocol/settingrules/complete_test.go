@@ -1,4 +1,4 @@
-package settingrules
+package settingrules_test
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 func TestWhatACompleteDeclarationLeavesOfAQueue(t *testing.T) {
@@ -21,7 +22,7 @@ func TestWhatACompleteDeclarationLeavesOfAQueue(t *testing.T) {
 		"protecting":          {protecting, nil, protecting},
 		"ordered without gap": {list{ordered, unlimited}, list{ordered}, list{ordered, unlimited}},
 	} {
-		got := SettingsAfterComplete("t", &protocol.SubscriptionSpec{Settings: c.stored}, &protocol.SubscriptionSpec{Settings: c.declared})
+		got := settingrules.SettingsAfterComplete("t", &protocol.SubscriptionSpec{Settings: c.stored}, &protocol.SubscriptionSpec{Settings: c.declared})
 		require.ElementsMatch(t, c.want, got, name)
 	}
 }
@@ -33,8 +34,8 @@ func TestACompleteDeclarationKeepsWhatProtectsATopic(t *testing.T) {
 		{ID: protocol.SettingDestination, Value: 1},
 		{ID: protocol.SettingRequireMatch, Value: 1},
 	}
-	require.Empty(t, CompleteTopic(protecting, nil, protocol.TopicSettings{{ID: protocol.SettingReplicaAck, Value: 1}}))
+	require.Empty(t, settingrules.CompleteTopic(protecting, nil, protocol.TopicSettings{{ID: protocol.SettingReplicaAck, Value: 1}}))
 
 	weaker := protocol.TopicSettings{{ID: protocol.SettingDurability}, {ID: protocol.SettingIDWindow}, {ID: protocol.SettingReplicaAck, Value: 1}}
-	require.Len(t, CompleteTopic(weaker, nil, nil), len(weaker))
+	require.Len(t, settingrules.CompleteTopic(weaker, nil, nil), len(weaker))
 }
