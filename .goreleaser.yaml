@@ -13,15 +13,7 @@ builds:
     binary: millrace
     targets: [linux_amd64, linux_arm64, darwin_amd64, darwin_arm64, windows_amd64]
     flags: [-trimpath]
-    # .ci/run sets CROSS_GCFLAGS for files that are not published. The flag for this machine is the Makefile's,
-    # so that the packages are not compiled again.
-    gcflags:
-      - >-
-        {{ if or (ne .Os .Runtime.Goos) (ne .Arch .Runtime.Goarch) -}}
-        all={{ envOrDefault "CROSS_GCFLAGS" "" }}
-        {{- else -}}
-        all=-dwarf=false
-        {{- end }}
+    gcflags: [all=-dwarf=false] # as in the Makefile, so that the packages are not compiled again
     ldflags: ["-s -w {{ .Env.LDFLAGS }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
   - <<: *program

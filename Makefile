@@ -62,12 +62,12 @@ build-broker: ## Build only bin/millrace
 deb: build ## Build the Debian package into bin (needs dpkg-deb)
 	deploy/debian/build.sh bin
 
-release: build-broker ## Build archives, Debian packages, images and client packages into dist (needs .ci/tools)
-	PATH="$(CURDIR)/bin/tools:$$PATH" VERSION='$(VERSION)' LDFLAGS='$(LDFLAGS)' deploy/release/build.sh
+release: build-broker ## Build archives, Debian packages, images and client packages into dist (needs .ci/tools; NATIVE=yes: only for this platform)
+	PATH="$(CURDIR)/bin/tools:$$PATH" VERSION='$(VERSION)' NATIVE='$(NATIVE)' LDFLAGS='$(LDFLAGS)' deploy/release/build.sh
 
 release-test: release ## Test those files, upgrades of the chart, the workflows and go install (needs .ci/tools, and root or sudo)
 	PATH="$(CURDIR)/bin/tools:$$PATH" actionlint .github/workflows/*.yml
-	cd deploy/deploytest && $(GOTEST) -run '^TestRelease' \
+	cd deploy/deploytest && $(GOTEST) -run '^TestRelease' $(if $(filter yes,$(NATIVE)),-skip HasEveryPlatform) \
 	  -exec "$$([ $$EUID = 0 ] || echo sudo -n) env TEST_REQUIRE_TOOLS=1 'PATH=$(CURDIR)/bin/tools:$$PATH'" . -release '$(VERSION)'
 	cd deploy/release && $(GOTEST) ./...
 
@@ -99,8 +99,10 @@ LONGEST := $(addprefix ../,test/docstest broker/integrationtest cmd/millrace sto
              broker/backup broker/server broker/simtest client broker/cluster/replica broker)
 
 # The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
+# SIMULATION=no then leaves these tests to make sim-test.
+SEEDED_TESTS = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./test/sim/...; done
 ifeq ($(ALL),yes)
-TEST_SIMULATION = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./test/sim/...; done
+TEST_SIMULATION = $(if $(filter no,$(SIMULATION)),,$(SEEDED_TESTS))
 else
 TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -short ./test/sim/... ../test/sim/...
 SKIP_LONG       = -skip "^($$(grep '^Test' '$(CURDIR)/.ci/long.txt' | paste -s -d '|' -))$$"
@@ -110,8 +112,8 @@ endif
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
 # Tests have small heaps, so the default GOGC would spend a quarter of their time on garbage collection.
-test: export GOGC := 400
-test: TIMEOUT := 20m
+test sim-test: export GOGC := 400
+test sim-test: TIMEOUT := 20m
 test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
 test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
@@ -120,6 +122,10 @@ test: ## Run the tests whose inputs have changed (CACHE=no: also the others; ALL
 	$(IN_WORKSPACE) list -export ../cmd/millrace ./cmd/millrace-gateway > /dev/null
 	$(IN_WORKSPACE) test $(TESTFLAGS) $(SKIP_LONG) -parallel 4 $(LONGEST) $(ORDINARY)
 	$(TEST_SIMULATION)
+
+.PHONY: sim-test
+sim-test: ## Run the simulations' fixed seeds, as make test ALL=yes does
+	$(SEEDED_TESTS)
 
 .PHONY: sim
 sim: TIMEOUT := 3h
@@ -342,6 +348,7 @@ soak-clients:
 	$(MAKE) debezium-proof
 
 soak-cluster:
+	$(MAKE) release-test
 	$(MAKE) deploy-test
 	$(MAKE) alerts-test
 	$(MAKE) cluster-trials

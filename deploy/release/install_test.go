@@ -1,4 +1,5 @@
-// Package release tests go install. The tests of the files that build.sh writes are in deploy/deploytest.
+// Package release tests go install, and the sources for other platforms.
+// The tests of the files that build.sh writes are in deploy/deploytest.
 package release
 
 import (
@@ -16,6 +17,9 @@ const (
 	module  = "github.com/millrace-mq/millrace"
 	broker  = module + "/cmd/millrace"
 	gateway = module + "/gateway/cmd/millrace-gateway"
+
+	// The installed programs only print their versions.
+	unoptimized = "'-gcflags=" + module + "/...=-N -l -dwarf=false'"
 )
 
 func run(t *testing.T, program string, args ...string) string {
@@ -41,7 +45,7 @@ func serveClone(t *testing.T) {
 		"GOPRIVATE":         module,
 		"GOPROXY":           "file://" + run(t, "go", "env", "GOMODCACHE") + "/cache/download," + run(t, "go", "env", "GOPROXY"),
 		"GOMODCACHE":        filepath.Join(dir, "modules"),
-		"GOFLAGS":           os.Getenv("GOFLAGS") + " -trimpath -modcacherw",
+		"GOFLAGS":           os.Getenv("GOFLAGS") + " -trimpath -modcacherw " + unoptimized,
 		"GOBIN":             filepath.Join(dir, "bin"),
 	} {
 		t.Setenv(name, value)
