@@ -317,7 +317,7 @@ stress: ## Run make test RUNS times beside two busy loops and count the failures
 	echo "$$failed of $(RUNS) runs failed"; [ "$$failed" -eq 0 ]
 
 # The nightly workflow runs these parts as separate jobs.
-SOAK := soak-tests soak-sim soak-clients soak-cluster soak-faults soak-race
+SOAK := soak-tests soak-sim soak-clients soak-cluster soak-faults soak-race soak-release
 .PHONY: $(SOAK) soak-tools
 $(SOAK): soak-tools
 
@@ -348,7 +348,6 @@ soak-clients:
 	$(MAKE) debezium-proof
 
 soak-cluster:
-	$(MAKE) release-test
 	$(MAKE) deploy-test
 	$(MAKE) alerts-test
 	$(MAKE) cluster-trials
@@ -365,12 +364,18 @@ soak-race:
 	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
 	$(MAKE) race-all CPU=1,2,4,8 TIMEOUT=1h
 
+soak-release:
+	$(MAKE) release-test NATIVE=no
+
 tools: ## Install the programs that some tests need: promtool, PostgreSQL, tshark, lua, nc, xxd and others (Debian)
 	.ci/tools
 
+# gofmt would fail if a test removed a directory during its own walk.
 fmt: ## Fail when a file is not gofmt-clean
-	@unformatted=$$(gofmt -l .); if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
+	@unformatted=$$(find . \( -path ./bin -o -name node_modules \) -prune -o -name '*.go' -exec gofmt -l {} +); \
+	if [ -n "$$unformatted" ]; then printf 'not gofmt-clean (gofmt -w them):\n%s\n' "$$unformatted" >&2; exit 1; fi
 
+ALL_TAGS := compat,soak,clients,alerts,kubernetes
 EXAMPLES := client/tracing examples/metering examples/outbox
 MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release broker/cluster/prooftest broker/api/httpapi/conformance broker/api/console/browsertest
 
@@ -378,15 +383,22 @@ MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deplo
 vet lint release: export GOGC := 300
 
 vet: ## Run go vet on every module
-	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients,alerts,kubernetes ./...; done
+	for module in $(MODULES); do $(GO) -C $$module vet -tags $(ALL_TAGS) ./...; done
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do \
-		$(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients,alerts,kubernetes ./...; \
+		$(GO) -C $$module run $(STATICCHECK) -tags $(ALL_TAGS) ./...; \
+	done
+
+# A workspace hides what a module's go.mod and go.sum lack. The release tests build the gateway without its workspace.
+.PHONY: requirements
+requirements: ## Fail when a module needs go mod tidy to build without its workspace
+	for module in $(filter-out gateway,$(MODULES)); do \
+		GOWORK=off $(GO) -C $$module list -deps -test -tags $(ALL_TAGS) ./... > /dev/null; \
 	done
 
 .PHONY: go-lint
-go-lint: fmt vet
+go-lint: fmt requirements vet
 	$(MAKE) lint
 
 .PHONY: vulncheck

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, sim, clients, cluster, faults, race] # the parts of make soak
+        part: [tests, sim, clients, cluster, faults, race, release] # the parts of make soak
     container:
       image: golang:1.27-bookworm
       options: --privileged --init

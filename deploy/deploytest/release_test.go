@@ -100,7 +100,16 @@ func TestReleaseHasEveryPlatform(t *testing.T) {
 		builtFor(filepath.Join(root, "usr/bin"), "linux", arch, both...)
 		require.Equal(t, arch+"\n", run(t, "skopeo", "inspect", "--format", "{{.Architecture}}", "docker-archive:"+artifact(t, "linux_"+arch+".image.tar")))
 	}
-	require.Equal(t, 11, strings.Count(run(t, "env", "-C", dist, "sha256sum", "--check", "SHA256SUMS"), ": OK\n"))
+}
+
+func TestReleaseHasAChecksumForEachFile(t *testing.T) {
+	checked := run(t, "env", "-C", filepath.Dir(artifact(t, native)), "sha256sum", "--check", "SHA256SUMS")
+	files, err := os.ReadDir(dist)
+	require.NoError(t, err)
+	require.Equal(t, len(files)-1, strings.Count(checked, ": OK\n"), "all files but the list itself")
+	for _, clientPackage := range []string{".whl", ".tgz"} {
+		require.Contains(t, checked, clientPackage+": OK\n")
+	}
 }
 
 var brokerPorts = []string{"127.0.0.1:7654", "127.0.0.1:7655", "127.0.0.1:7680"}
