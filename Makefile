@@ -71,6 +71,10 @@ release-test: release ## Test those files, upgrades of the chart, the workflows 
 	  -exec "$$([ $$EUID = 0 ] || echo sudo -n) env TEST_REQUIRE_TOOLS=1 'PATH=$(CURDIR)/bin/tools:$$PATH'" . -release '$(VERSION)'
 	cd deploy/release && $(GOTEST) ./...
 
+.PHONY: platforms-test
+platforms-test: ## Type-check the programs for every platform of a release
+	cd deploy/release && $(GOTEST) -run TypeError .
+
 run: build-broker ## Build, then run a broker ready to use (data in ./data, console at http://127.0.0.1:7680/)
 	bin/millrace dev --data ./data
 
