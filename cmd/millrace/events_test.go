@@ -84,6 +84,7 @@ func TestUnreadableLinesAreRefusedWithTheirCause(t *testing.T) {
 		must(t, b, "a,1;2\nb;c,2\n", "produce", "t", "--split-key", ",")
 		for input, want := range map[string]string{
 			"a;1\nb;2\n":               `"a;1" lacks the separator ","`,
+			"a,1\rb,2\r":               "CR but no LF",
 			"\xff\xfea\x00,\x00\n\x00": "UTF-16 byte order mark",
 			"\xfe\xff\x00a\x00,\x00\n": "UTF-16 byte order mark",
 		} {

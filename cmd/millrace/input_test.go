@@ -24,27 +24,28 @@ import (
 func TestProduceReadsTypedInput(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		for n, c := range []struct{ in, flags, want, warning string }{
-			{"a\r\n\r\nb\rc\r\n", "", "|a|;||;|b\rc|;", ""},
-			{"\ufeffk:v\r\n", "--split-key :", "k|v|;", ""},
-			{"\ufeffa\r\n", "--raw", "|\ufeffa\r|;", ""},
-			{"\xff\xfea\x00", "--raw", "|\xff\xfea\x00|;", ""},
-			{"a\x00b\x00", "", "|a\x00b\x00|;", ""},
-			{"a\rb\r", "", "|a\rb\r|;", "no LF"},
-			{"k\tv\\tw\nk\t\n", `--split-key \t`, `k|v\tw|;k||;`, ""},
-			{"a,b:v\n", "--split-key :", "a,b|v|;", ""},
-			{"v", "-H url=http://x -H a=b=c -H u:http://x?a=b -H s://x=y", "|v|url=http://x,a=b=c,u=http://x?a=b,s=//x=y;", ""},
-			{`{ "value" : [ "}\\" , {"a":[]} ] , "headers" : [ ] }` + "\r" + `{"v\u0061lue":"a\",:"}` + "\r", "--input json", `|[ "}\\" , {"a":[]} ]|;|a",:|;`, ""},
-			{`{"topic":"old","partition":3,"value":"v"}`, "--input json", "|v|;", ""},
-			{"v", "-H t:12:30", "|v|t=12:30;", ""},
-			{"\ufeff" + `{"key":7,"value":{"a": 1},"headers":{"h":"\ud83d\ude00\\ud83d"}}` + "\r\n\r\n", "--input json -H i:j", `7|{"a": 1}|h=😀\ud83d,i=j;`, ""},
+		for n, c := range []struct{ in, flags, want string }{
+			{"a\r\n\r\nb\rc\r\n", "", "|a|;||;|b\rc|;"},
+			{"\ufeffk:v\r\n", "--split-key :", "k|v|;"},
+			{"\ufeffa\r\n", "--raw", "|\ufeffa\r|;"},
+			{"\xff\xfea\x00", "--raw", "|\xff\xfea\x00|;"},
+			{"a\x00b\x00", "", "|a\x00b\x00|;"},
+			{"a\rb\r", "--raw", "|a\rb\r|;"},
+			{"a:1\n\nb:2\r\n \r\n\n", "--split-key :", "a|1|;b|2|;"},
+			{"a:1\n\nb:2\n\n", "--split-key : --atomic", "a|1|;b|2|;"},
+			{"k\tv\\tw\nk\t\n", `--split-key \t`, `k|v\tw|;k||;`},
+			{"a,b:v\n", "--split-key :", "a,b|v|;"},
+			{"v", "-H url=http://x -H a=b=c -H u:http://x?a=b -H s://x=y", "|v|url=http://x,a=b=c,u=http://x?a=b,s=//x=y;"},
+			{`{ "value" : [ "}\\" , {"a":[]} ] , "headers" : [ ] }` + "\r" + `{"v\u0061lue":"a\",:"}` + "\r", "--input json", `|[ "}\\" , {"a":[]} ]|;|a",:|;`},
+			{`{"topic":"old","partition":3,"value":"v"}`, "--input json", "|v|;"},
+			{"v", "-H t:12:30", "|v|t=12:30;"},
+			{"\ufeff" + `{"key":7,"value":{"a": 1},"headers":{"h":"\ud83d\ude00\\ud83d"}}` + "\r\n\r\n", "--input json -H i:j", `7|{"a": 1}|h=😀\ud83d,i=j;`},
 		} {
 			topic := fmt.Sprint("t", n)
 			got := talkContext(t.Context(), b, iotest.HalfReader(strings.NewReader(c.in)), append([]string{"produce", topic}, strings.Fields(c.flags)...)...)
 			require.Equal(t, cli.ExitOK, got.code, got.stderr)
 			require.Equal(t, c.want, must(t, b, "", "consume", topic, "-f", "%k|%s|%h;"), "%q", c.in)
-			require.Contains(t, got.stderr, c.warning)
-			require.Equal(t, c.warning != "", strings.Contains(got.stderr, "warning"), got.stderr)
+			require.NotContains(t, got.stderr, "warning")
 		}
 		require.Contains(t, talk(b, "", "produce", "h", "v", "-H", "type=order:placed").stderr, "write type:order:placed")
 		must(t, b, "", "produce", "h", "v", "-H", "url=http://x")

@@ -12,11 +12,10 @@ import (
 
 // lineReader splits input into lines at each LF. The last line may lack one.
 type lineReader struct {
-	raw     bool                 // keep every other byte: do not remove a byte order mark, or the CR of a CRLF
-	longest int                  // bytes of a line
-	setting string               // the setting to name when a line is too long, if any
-	longer  func() (int, error)  // asked once for a higher limit, when a line exceeds longest; may be nil
-	warn    func(string, ...any) // told of input whose lines end in CR only; may be nil
+	raw     bool                // keep every other byte: do not remove a byte order mark, or the CR of a CRLF
+	longest int                 // bytes of a line
+	setting string              // the setting to name when a line is too long, if any
+	longer  func() (int, error) // asked once for a higher limit, when a line exceeds longest; may be nil
 }
 
 // messageLimit is the setting that limits the line of a message.
@@ -24,7 +23,7 @@ const messageLimit = "max_message_bytes"
 
 // each calls take for every line of r without its line ending. The bytes are valid during the call.
 //
-// Errors: those of r, take and longer; TooLarge for a line that is too long; errUTF16.
+// Errors: those of r, take and longer; TooLarge for a line that is too long; errUTF16; errOnlyCR.
 func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 	in := bufio.NewReaderSize(r, 256<<10)
 	// The beginning of a line that does not fit the buffer is kept in pieces. Growing one slice would leave several
@@ -58,7 +57,7 @@ func (l lineReader) each(r io.Reader, take func(line []byte) error) error {
 		}
 		pieces, size = nil, 0
 		if first && !l.raw {
-			if err := l.checkStart(line); err != nil {
+			if err := checkStart(line); err != nil {
 				return err
 			}
 			line = textfile.TrimBOM(line)
@@ -109,15 +108,16 @@ func (e *lfEndings) Read(p []byte) (int, error) {
 // errUTF16 refuses text that splitting at the byte LF would break.
 var errUTF16 = errors.New("the input starts with a UTF-16 byte order mark; convert it to UTF-8, such as with iconv -f UTF-16 -t UTF-8")
 
-// checkStart refuses a first line in UTF-16. It only warns of CR line endings, because the input can also be one message
-// that contains CRs.
-func (l lineReader) checkStart(line []byte) error {
+// errOnlyCR refuses input that can be either many lines or one message that contains CRs.
+var errOnlyCR = errors.New(`the input has CR but no LF line endings; convert it, such as with tr '\r' '\n', or give --raw to send it as one message`)
+
+// checkStart refuses input whose first line shows that it cannot be split at LF.
+func checkStart(line []byte) error {
 	if textfile.HasUTF16BOM(line) {
 		return errUTF16
 	}
-	onlyCRs := !bytes.HasSuffix(line, []byte("\n")) && bytes.IndexByte(line, '\r') >= 0
-	if onlyCRs && l.warn != nil {
-		l.warn("warning: the input has CR but no LF line endings, so it is read as one line; convert it, or give --raw if these bytes are intended")
+	if !bytes.HasSuffix(line, []byte("\n")) && bytes.IndexByte(line, '\r') >= 0 {
+		return errOnlyCR
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ var produceCommand = cli.Command{
 		"a terminal, it sends each input line without its line ending. The topic is created if the broker's auto_create " +
 		"allows it.\n" +
 		"Lines end in LF or CRLF. A UTF-8 byte order mark (BOM) at the start is removed, and input that starts with a " +
-		"UTF-16 BOM is refused. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
+		"UTF-16 BOM or has CR but no LF is refused. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
 		"always sent unchanged.\n" +
 		"--input json reads one JSON object per line, as consume -o json and dlq export print them. It restores the key, " +
 		`value, headers and priority; "value":null is a tombstone. The topic, partition, offset and timestamp of a line ` +
@@ -94,7 +94,7 @@ var produceCommand = cli.Command{
 		fs.BoolVar(&o.tombstone, "tombstone", false, "send the key without a value, which removes it from a compacted topic")
 		fs.StringVar(&o.splitKey, "split-key", "", "use the text before the first `SEPARATOR` of a line as its key; \\t is a tab")
 		o.input = cli.ChoiceVar(fs, "input", "lines", "`FORMAT` of standard input: lines or json", "json")
-		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, and do not refuse a UTF-16 BOM")
+		fs.BoolVar(&o.raw, "raw", false, "keep the bytes of lines: do not remove a CR or BOM, and do not refuse a UTF-16 BOM or CR line endings")
 		fs.Var(&o.headers, "header", "header of the messages, `NAME:VALUE` or NAME=VALUE (NAME:VALUE if the value has a colon other than in ://); repeatable")
 		cli.Alias(fs, "H", "header")
 		fs.Var(&o.files, "file", "send `FILE` as one message; repeatable")
@@ -321,6 +321,11 @@ func (o *produceOptions) prepareInput(lines bool) error {
 	}
 	o.separator = []byte(strings.ReplaceAll(o.splitKey, `\t`, "\t"))
 	return nil
+}
+
+// skips reports whether a line is a blank one among the lines of --split-key, which holds no message.
+func (o *produceOptions) skips(line []byte) bool {
+	return len(o.separator) > 0 && len(bytes.TrimSpace(line)) == 0 && !bytes.Contains(line, o.separator)
 }
 
 // split returns the key and the value of a line. Without --split-key, the line is the value.

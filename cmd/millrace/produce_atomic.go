@@ -45,7 +45,7 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 	if !lines {
 		return t, nil
 	}
-	in, number := lineReader{raw: o.raw, longest: protocol.MaxMessageBytes, warn: c.Notice}, 1
+	in, number := lineReader{raw: o.raw, longest: protocol.MaxMessageBytes}, 1
 	var input io.Reader = c.Input(ctx)
 	if o.json() {
 		in = lineReader{longest: recordjson.MaxLine(txn.MaxBytes)}
@@ -70,6 +70,9 @@ func readTransaction(ctx context.Context, c *cli.Call, o *produceOptions, values
 
 // addPlain adds the message for a line or value.
 func (t *transaction) addPlain(text []byte) error {
+	if t.o.skips(text) {
+		return nil
+	}
 	key, value, err := t.o.split(text)
 	if err != nil {
 		return err

@@ -93,7 +93,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 		in := lineReader{longest: recordjson.MaxBase64Line, setting: messageLimit, longer: longer}
 		err = in.each(&lfEndings{in: s.c.Input(ctx)}, func(line []byte) error { return s.sendJSON(ctx, line) })
 	case lines:
-		in := lineReader{raw: s.o.raw, longest: protocol.MaxMessageBytes, setting: messageLimit, warn: s.c.Notice}
+		in := lineReader{raw: s.o.raw, longest: protocol.MaxMessageBytes, setting: messageLimit}
 		err = in.each(s.c.Input(ctx), func(line []byte) error { return s.sendPlain(ctx, line) })
 	default:
 		for i := 0; i < len(values) && err == nil; i++ {
@@ -228,8 +228,12 @@ func (s *stream) report(facts streamFacts) error {
 	return nil
 }
 
-// sendPlain sends the message for the next line or value.
+// sendPlain sends the message for the next line or value. A skipped line is counted, as in sendJSON.
 func (s *stream) sendPlain(ctx context.Context, text []byte) error {
+	if s.o.skips(text) {
+		s.submitted++
+		return nil
+	}
 	key, value, err := s.o.split(text)
 	if err != nil {
 		return err
