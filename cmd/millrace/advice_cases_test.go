@@ -213,6 +213,13 @@ func resumesAfter(advice, command string) adviceCase {
 var queueAdvice = []adviceCase{
 	resumesAfter("is paused and delivers nothing until", "consume t --queue 'my q' --idle 1s"),
 	resumesAfter("no message is delivered until", "queues show t 'my q'"),
+	{"millrace queues show counts the waiting jobs", func(u *user) {
+		u.run("produce t a b", "queues create t q")
+		u.try("consume t --queue q --count")
+		require.Contains(u, u.run("queues show t q -o json"), `"ready":2,`)
+		u.run("queues purge t q --yes")
+		u.receives("t", "q")
+	}},
 	{"requires a queue and has none", func(u *user) {
 		u.run("topics create t destination=yes")
 		u.try("produce t job")

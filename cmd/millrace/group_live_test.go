@@ -72,7 +72,6 @@ func TestGroupPrintsAndCommitsExactlyAsManyAsAskedFor(t *testing.T) {
 		got = talk(b, "", "consume", "nope", "-g", "g", "-n", "1")
 		require.Equal(t, cli.ExitNotFound, got.code)
 		require.Contains(t, got.stderr, "--wait waits for it")
-		require.Equal(t, `{"records":10,"first":0,"last":9}`+"\n", must(t, b, "", "consume", "t", "-g", "counts", "--count", "-n", "10", "-q"))
 	})
 }
 
@@ -378,7 +377,7 @@ func TestKilledMemberLosesNothingAndATerminatedOneRepeatsNothing(t *testing.T) {
 	one.Signal(t, syscall.SIGKILL)
 	require.NoError(t, os.WriteFile(flag+"go", nil, 0o600))
 	one.wait(t)
-	two := launch(t, nil, "consume", "t", "-g", "g", "-a", p.ports.Client)
+	two := launch(t, nil, "consume", "t", "-g", "g", "-a", p.ports.Client, "--auto-ack")
 	require.Eventually(t, func() bool { return strings.Contains(two.Stdout.String(), "m100\n") }, patience, look, "%s", &two.Stderr)
 	two.Signal(t, syscall.SIGTERM)
 	require.Equal(t, cli.ExitOK, two.wait(t), two.Stderr.String())

@@ -139,7 +139,7 @@ func TestEachCommandRefusesAForeignWildcard(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "queues", "create", "t", "old")
-		for _, command := range []string{"queues create t q", "queues set t old", "consume t --queue q --no-ack"} {
+		for _, command := range []string{"queues create t q", "queues set t old", "consume t --queue q -n 1"} {
 			got := talk(b, "", strings.Fields(command+" --match type=order.>")...)
 			require.NotEqual(t, cli.ExitOK, got.code)
 			require.Equal(t, 1, strings.Count(got.stderr, "you probably mean type=order.*"), got.stderr)

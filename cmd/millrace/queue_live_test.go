@@ -52,7 +52,6 @@ func TestWorkerAcksWhatItPrinted(t *testing.T) {
 		got := talk(b, "", "consume", "t", "--queue", "g", "-n", "1", "--timeout", "1s")
 		require.Equal(t, cli.ExitTimeout, got.code)
 		require.Contains(t, got.stderr, "nothing arrived before the timeout")
-		require.Equal(t, `{"records":3,"first":0,"last":2}`+"\n", must(t, b, "", "consume", "t", "--queue", "third", "--count", "--idle", "2s"))
 	})
 }
 
@@ -60,6 +59,9 @@ func TestNoAckWorkerReleasesEverything(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "1\n2\n3\n", "produce", "t", "-", "-q")
+		missing := talk(b, "", "consume", "t", "--queue", "g", "--no-ack")
+		require.Equal(t, cli.ExitNotFound, missing.code, missing.stderr)
+		must(t, b, "", "queues", "create", "t", "g") // fails if the look has created it
 		for range 2 {
 			require.Equal(t, "1\n2\n3\n", must(t, b, "", "consume", "t", "--queue", "g", "--no-ack"))
 		}
@@ -112,6 +114,10 @@ func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 			"consume t --exec true":                     "--exec requires -g or --queue",
 			"consume t --idle 1s":                       "--idle requires -g or --queue",
 			"consume t --no-ack":                        "--no-ack requires --queue",
+			"consume t --queue g --count":               "millrace queues show counts",
+			"consume t -g g --count":                    "millrace groups show counts",
+			"consume t --auto-ack":                      "--auto-ack requires -g or --queue",
+			"consume t --queue g --auto-ack --no-ack":   "cannot be used together",
 			"consume t --queue g --to end":              "--to cannot be used with --queue",
 			"consume t --queue g --follow":              "--follow cannot be used with --queue",
 			"consume t --queue g --workers 3":           "requires --exec",

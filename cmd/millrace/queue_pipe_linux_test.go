@@ -67,7 +67,7 @@ func TestOnlyWhatTheProgramHasReadIsAckedOrCommitted(t *testing.T) {
 				fds := make([]int, 2)
 				require.NoError(t, open(fds))
 				r, w := os.NewFile(uintptr(fds[0]), "r"), os.NewFile(uintptr(fds[1]), "w")
-				cmd := exec.CommandContext(t.Context(), system.Binary(t), "consume", "t", "-a", p.ports.Client, mode, name)
+				cmd := exec.CommandContext(t.Context(), system.Binary(t), "consume", "t", "-a", p.ports.Client, mode, name, "--auto-ack")
 				cmd.Env, cmd.Stdout = []string{"PATH=" + os.Getenv("PATH")}, w
 				require.NoError(t, cmd.Start())
 				require.NoError(t, w.Close())
@@ -96,6 +96,20 @@ func TestOnlyWhatTheProgramHasReadIsAckedOrCommitted(t *testing.T) {
 				require.ElementsMatch(t, []string{"c", "d", "e", "f"}, strings.Fields(rest.stdout), "%s: %s", name, rest.stderr)
 			}
 		}
+	}
+}
+
+func TestAPipeOrAClosedOutputSettlesNothingByDefault(t *testing.T) {
+	t.Parallel()
+	p := launchBroker(t, t.TempDir())
+	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a", "b").code)
+	for _, mode := range []string{"--queue", "--group"} {
+		for _, output := range []string{"| cat", ">&-", "> /dev/null"} {
+			script := `"$0" consume t -a "$1" "$2" name --idle 1s ` + output
+			printed, _ := exec.CommandContext(t.Context(), "sh", "-c", script, system.Binary(t), p.ports.Client, mode).CombinedOutput()
+			require.Contains(t, string(printed), "--exec CMD", "%s %s", mode, output)
+		}
+		require.Equal(t, "a\nb\n", p.ask("consume", "t", mode, "name", "-n", "2").stdout, mode)
 	}
 }
 

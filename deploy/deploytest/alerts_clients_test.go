@@ -44,7 +44,7 @@ var clientFaults = []fault{
 		}},
 	{"failing consumers", "MessagesDie MessagesDiscarded RebalanceStorm", nodes(1, "", "$M produce t a; $M queues create t none --dead-letters none"), func(s *site) {
 		s.sh("for queue in q none; do $M consume t --queue $queue -n 1 --exec 'exit 65'; done")
-		s.repeat(time.Second, "$M consume t -g g --idle 200ms")
+		s.repeat(time.Second, "$M consume t -g g --idle 200ms --auto-ack")
 	}},
 	{"frozen consumers", "SlowConsumers", nodes(1, "", "$M produce t a; head -c 900000 /dev/urandom > large"), func(s *site) {
 		var readers []*system.Process

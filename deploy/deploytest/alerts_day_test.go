@@ -78,7 +78,7 @@ func TestAlertsStaySilentOnAnOrdinaryDay(t *testing.T) {
 	steady := []*system.Process{
 		s.feed("$M produce orders - --timeout 1m"),
 		s.feed("kcat -P -E -b $MILLRACE_ADDR -t orders " + kafkaLogin),
-		s.spawn("$M consume orders -g billing --timeout 0"),
+		s.spawn("$M consume orders -g billing --timeout 0 --auto-ack"),
 	}
 
 	var workers []*system.Process
@@ -86,7 +86,7 @@ func TestAlertsStaySilentOnAnOrdinaryDay(t *testing.T) {
 		previous := workers
 		workers = nil
 		for range 2 {
-			workers = append(workers, s.spawn("$M consume orders --queue mailers --timeout 0"))
+			workers = append(workers, s.spawn("$M consume orders --queue mailers --timeout 0 --auto-ack"))
 		}
 		s.sh(`for i in $(seq 30); do MILLRACE_USER= MILLRACE_PASSWORD_FILE= $M topics create orders -p 12 --if-missing --token-file token & done; wait`)
 		for _, worker := range previous {

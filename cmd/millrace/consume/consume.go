@@ -48,8 +48,8 @@ var Command = cli.Command{
 		"A missing queue is created unless --no-create is given, starting at --from or the start of the topic. It runs " +
 		"until it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if it has " +
 		"fewer than -n messages.\n" +
-		"With --no-ack it prints up to 1,000 ready messages and releases them without using an attempt; peek shows " +
-		"messages without leasing them.\n" +
+		"With --no-ack it prints up to 1,000 ready messages and releases them without using an attempt, and creates " +
+		"no queue; peek shows messages without leasing them.\n" +
 		verb.MatchHelp + " The worker creates a missing queue with this filter, and is refused if the queue has a different one.\n" +
 		pipeHelp +
 		"# Running a command for each job\n" +
@@ -82,7 +82,7 @@ var Command = cli.Command{
 		fs.StringVar(&o.to, "to", "", "`POSITION` to stop before")
 		cli.CountVar(fs, &o.maxMessages, "count-max", 0, "stop after `N` messages; 0 = no limit")
 		cli.Alias(fs, "n", "count-max")
-		fs.BoolVar(&o.count, "count", false, "print only {\"records\":N,\"first\":OFFSET,\"last\":OFFSET}")
+		fs.BoolVar(&o.count, "count", false, "print only {\"records\":N,\"first\":OFFSET,\"last\":OFFSET}; not with -g or --queue")
 		verb.PartitionVar(fs, &o.partition, "read partition `N` only")
 		fs.StringVar(&o.format, "format", "", "how to print a message, `FORMAT`")
 		cli.Alias(fs, "f", "format")
@@ -96,6 +96,7 @@ var Command = cli.Command{
 		fs.StringVar(&o.exec, "exec", "", "run `CMD` for each message instead of printing it; with -g or --queue")
 		cli.DurationVar(fs, &o.drain, "drain-timeout", 30*time.Second, "after SIGTERM, let running commands finish for `DURATION`; 0 = no limit, which is the default with -g")
 		cli.DurationVar(fs, &o.idle, "idle", 0, "stop when nothing has arrived for `DURATION`; 0 = never; with -g or --queue")
+		fs.BoolVar(&o.autoAck, "auto-ack", false, "with -g or --queue, commit or acknowledge printed messages even if the output is a pipe or discarded")
 		o.group.register(fs)
 		o.queue.register(fs)
 		return func(ctx context.Context, c *cli.Call) error {
@@ -120,7 +121,7 @@ type consumeOptions struct {
 	partition                  verb.Partition
 	format                     string
 	count, follow, skipCorrupt bool
-	wait                       bool
+	wait, autoAck              bool
 	waitForever                bool      // wait indefinitely for the broker and the topic
 	waitingSince               time.Time // when --wait began to wait for the broker; zero if it did not
 	exec                       string
@@ -138,10 +139,11 @@ type consumeOptions struct {
 var (
 	groupFlags    = []string{"instance", "session"}                                                                                     // need -g
 	queueFlags    = []string{"workers", "exec-limit", "snooze", "result", "visibility", "max-attempts", "match", "no-ack", "no-create"} // need --queue
-	sharedFlags   = []string{"exec", "idle"}                                                                                            // need one of the two
+	sharedFlags   = []string{"exec", "idle", "auto-ack"}                                                                                // need one of the two
 	notGroupFlags = []string{"follow", "partition", "from-follower"}                                                                    // are incompatible with -g
 	notQueueFlags = []string{"to", "follow", "from-follower"}                                                                           // are incompatible with --queue
-	notExecFlags  = []string{"format", "f", "count", "no-ack"}                                                                          // are incompatible with --exec
+	notExecFlags  = []string{"format", "f", "no-ack", "auto-ack"}                                                                       // are incompatible with --exec
+	countFlags    = []string{"count"}                                                                                                   // would commit or ack messages that nobody has seen
 )
 
 // mode returns the function that consumes as the flags ask: as a plain reader, a member of a group or a queue worker.
@@ -168,11 +170,13 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 		}
 		refuse(queueFlags, "requires --queue")
 		refuse(slices.Concat(notGroupFlags, historyFlags), "cannot be used with -g")
+		refuse(countFlags, "cannot be used with -g; millrace groups show counts the unread messages, and millrace groups seek skips them")
 		errs = append(errs, protocol.ValidGroup(o.group.name))
 	case queued:
 		how = consumeQueue
 		refuse(groupFlags, "requires -g")
 		refuse(slices.Concat(notQueueFlags, historyFlags), "cannot be used with --queue")
+		refuse(countFlags, "cannot be used with --queue; millrace queues show counts the waiting jobs, and millrace queues purge discards them")
 		errs = append(errs, protocol.ValidGroup(o.queue.name))
 	default:
 		refuse(queueFlags, "requires --queue")
@@ -202,8 +206,12 @@ func (o *consumeOptions) mode(fs *flag.FlagSet, c *cli.Call) (how func(context.C
 	case o.queue.workers < 1 || o.queue.workers > 1000:
 		errs = append(errs, errors.New("--workers: out of range: 1 to 1000"))
 	}
-	if !watchesPipes && (grouped || queued) && o.drainsIntoPipe(c.Stdout) {
-		errs = append(errs, errUnwatchedPipe)
+	if o.autoAck && o.queue.noAck {
+		errs = append(errs, errors.New("--auto-ack and --no-ack cannot be used together"))
+	}
+	// The output matters only to a command line that is otherwise valid.
+	if (grouped || queued) && errors.Join(errs...) == nil {
+		errs = append(errs, o.checkOutput(c.Stdout))
 	}
 	// A run that waits for further messages has no timeout, unless one is given. --idle replaces the default one.
 	endless := o.follow || (grouped || queued) && (o.maxMessages == 0 || o.to != "")

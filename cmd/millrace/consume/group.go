@@ -109,9 +109,7 @@ func consumeGroup(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 		if m.out == nil {
 			return m.execute(ctx)
 		}
-		if !o.count {
-			m.pipe = openPipe(c.Stdout)
-		}
+		m.pipe = openPipe(c.Stdout)
 		// Postpone SIGPIPE until the messages that were read are committed.
 		resume := deferSIGPIPE(c.Stdout)
 		err = errors.Join(m.run(ctx), m.out.flush())
@@ -342,7 +340,7 @@ func (m *groupConsumer) processBatch(parent context.Context, b *client.GroupBatc
 		err = nil
 	}
 	if m.out != nil && m.pipe == nil { // a pipe's reader has every message before next
-		if err == nil && !m.o.count { // --count prints only at the end
+		if err == nil {
 			err = m.out.flush() // write the output before committing it
 		}
 		if err != nil {

@@ -10,29 +10,44 @@ import (
 	"github.com/millrace-mq/millrace/internal/display"
 )
 
-// This file hands messages to the program behind a pipe one at a time, so that only those that it has read are acked or
-// committed. A program reads whatever the pipe holds into its own buffer, so the pipe must never hold a second message.
+// A group member or queue worker that prints its messages commits or acks them without knowing whether they were handled.
+// This file refuses the outputs with which that can lose any number of messages. If a pipe is allowed, it gets one
+// message at a time, so that only those that the program has read are acked or committed. A program reads whatever the
+// pipe holds into its own buffer, so the pipe must never hold a second message.
 
 // pipeHelp is the help text on pipes.
 const pipeHelp = "# Piping into a program\n" +
-	"With -g or --queue, a pipe gets one message at a time, which is committed or acknowledged once the program has " +
-	"read it. To wait until the program has succeeded, use --exec.\n" +
-	"This needs Linux. Other systems refuse a pipe without -n, and count a message as read once it is in the pipe.\n"
+	"With -g or --queue, a printed message is committed or acknowledged even if the program that reads it fails. So " +
+	"a pipe and the null device are refused without -n, --to or --auto-ack. To wait until a program has succeeded, use --exec.\n" +
+	"On Linux, a pipe gets one message at a time, and a message counts as printed once the program has read it.\n"
 
-// errUnwatchedPipe refuses a pipe on a system that cannot tell what the program has read.
-var errUnwatchedPipe = errors.New("on this system, messages in a pipe are lost if the program exits before it reads them; " +
-	"use --exec, redirect to a file, or pass -n with the number that the program reads")
-
-// drainsIntoPipe reports whether a group member or queue worker would commit or ack any number of messages by writing
-// them to w, which is a pipe or a socket.
-func (o *consumeOptions) drainsIntoPipe(w io.Writer) bool {
-	printsAndSettles := o.exec == "" && !o.count && !o.queue.noAck
+// checkOutput refuses a group member or queue worker that would commit or ack any number of messages by writing them to
+// w, if w is a pipe or discards them. The writer of a pipe sees only the first program of a pipeline, which may be a
+// filter that reads on after the last one has failed.
+func (o *consumeOptions) checkOutput(w io.Writer) error {
+	printsAndSettles := o.exec == "" && !o.queue.noAck
+	isLimited := o.maxMessages > 0 || o.to != ""
 	f, isFile := display.Raw(w).(*os.File)
-	if !printsAndSettles || o.maxMessages > 0 || !isFile {
-		return false
+	if !printsAndSettles || isLimited || o.autoAck || !isFile {
+		return nil
 	}
-	info, err := f.Stat() // if it fails, so will the first write
-	return err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0
+	info, err := f.Stat()
+	if err != nil { // the first write will fail too
+		return nil
+	}
+	const remedy = "run a command for each message with --exec CMD, write to a file, or accept the loss with -n N or --auto-ack"
+	switch {
+	case info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0:
+		return errors.New("messages that are printed into a pipe count as handled, even if a program behind it fails; " + remedy)
+	case isNullDevice(info): // the Go runtime opens it in place of a closed standard output
+		return errors.New("standard output is closed or discarded, and printed messages count as handled; " + remedy)
+	}
+	return nil
+}
+
+func isNullDevice(info os.FileInfo) bool {
+	null, err := os.Stat(os.DevNull)
+	return err == nil && os.SameFile(info, null)
 }
 
 // readGrace is how long a stopping consumer waits for the program to read the message in the pipe.

@@ -13,9 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/display"
 )
 
-// watchesPipes reports whether the system tells a writer what is unread.
-const watchesPipes = true
-
 // deferSIGPIPE makes writes to w fail with EPIPE instead of killing the process, if w is standard output. The caller
 // passes its final error to resume, which lets the signal end the process after all.
 func deferSIGPIPE(w io.Writer) (resume func(error)) {

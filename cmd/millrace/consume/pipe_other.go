@@ -4,8 +4,6 @@ package consume
 
 import "io"
 
-const watchesPipes = false
-
 func deferSIGPIPE(io.Writer) (resume func(error)) { return func(error) {} }
 
 func brokenPipe(io.Writer) bool { return false }

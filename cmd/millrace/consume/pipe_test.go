@@ -8,23 +8,29 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOnlyUnlimitedPrintingDrainsIntoAPipe(t *testing.T) {
-	r, w, err := os.Pipe()
+func TestUnlimitedPrintingIsRefusedWhereItCanLoseMessages(t *testing.T) {
+	r, pipe, err := os.Pipe()
 	require.NoError(t, err)
 	defer r.Close()
-	defer w.Close()
+	defer pipe.Close()
+	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+	require.NoError(t, err)
+	defer null.Close()
 	file, err := os.Create(filepath.Join(t.TempDir(), "out"))
 	require.NoError(t, err)
 	defer file.Close()
 
-	require.True(t, new(consumeOptions).drainsIntoPipe(w))
-	require.False(t, new(consumeOptions).drainsIntoPipe(file))
+	require.ErrorContains(t, new(consumeOptions).checkOutput(pipe), "into a pipe")
+	require.ErrorContains(t, new(consumeOptions).checkOutput(null), "closed or discarded")
+	require.NoError(t, new(consumeOptions).checkOutput(file))
 	for name, o := range map[string]*consumeOptions{
-		"-n":       {maxMessages: 1},
-		"--exec":   {exec: "cat"},
-		"--count":  {count: true},
-		"--no-ack": {queue: queueOptions{noAck: true}},
+		"-n":         {maxMessages: 1},
+		"--to":       {to: "end"},
+		"--exec":     {exec: "cat"},
+		"--auto-ack": {autoAck: true},
+		"--no-ack":   {queue: queueOptions{noAck: true}},
 	} {
-		require.False(t, o.drainsIntoPipe(w), name)
+		require.NoError(t, o.checkOutput(pipe), name)
+		require.NoError(t, o.checkOutput(null), name)
 	}
 }

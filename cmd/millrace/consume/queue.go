@@ -48,9 +48,13 @@ func (q *queueOptions) register(fs *flag.FlagSet) {
 		q.settings.Flag(fs, spec, "for a new queue; default: ")
 	}
 	q.match.Register(fs)
-	fs.BoolVar(&q.noAck, "no-ack", false, "print messages and release them without acknowledging")
+	fs.BoolVar(&q.noAck, "no-ack", false, "print messages of an existing queue, and release them without acknowledging")
 	fs.BoolVar(&q.noCreate, "no-create", false, "fail if the queue does not exist")
 }
+
+// mayCreate reports whether a missing queue is created. A look with --no-ack must not leave a queue behind, whose jobs
+// would outlast the topic's retention.
+func (q *queueOptions) mayCreate() bool { return !q.noCreate && !q.noAck }
 
 // spec returns the queue to create if it is missing.
 func (q *queueOptions) spec(o *consumeOptions, now time.Time) (s protocol.SubscriptionSpec, err error) {
@@ -92,7 +96,7 @@ func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.
 	if o.partition.Given {
 		opts = append(opts, client.QueuePartition(o.partition.Number))
 	}
-	if q.noCreate {
+	if !q.mayCreate() {
 		opts = append(opts, client.NoCreate())
 	}
 	return opts, nil
@@ -139,7 +143,7 @@ func consumeQueue(ctx context.Context, c *cli.Call, o *consumeOptions) error {
 		if o.exec != "" {
 			return w.advise(w.execute(ctx, q))
 		}
-		if !o.count && !o.queue.noAck {
+		if !o.queue.noAck {
 			w.pipe = openPipe(c.Stdout)
 		}
 		// Postpone SIGPIPE until the messages that were not printed have been given back.
@@ -163,7 +167,7 @@ func (w *worker) ensureQueue(ctx context.Context) error {
 	}
 	topicMissing := errors.Is(err, protocol.UnknownTopic)
 	// Create the queue only if it or its topic is missing. The consumer reports any other error.
-	if w.o.queue.noCreate || !topicMissing && !errors.Is(err, protocol.UnknownSubscription) {
+	if !w.o.queue.mayCreate() || !topicMissing && !errors.Is(err, protocol.UnknownSubscription) {
 		return nil
 	}
 	spec, err := w.o.queue.spec(w.o, w.c.Now())
@@ -332,7 +336,7 @@ func (w *worker) printAndAck(stop context.Context, d *client.Delivery) error {
 		out.attempt = d.Attempt
 	}
 	err := w.out.print(&d.Record)
-	if err == nil && !w.o.count {
+	if err == nil {
 		err = w.out.flush() // write the output before acking it
 	}
 	if err == nil {
