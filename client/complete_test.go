@@ -40,12 +40,12 @@ func TestARevisionMakesEnsureComplete(t *testing.T) {
 		require.Empty(t, ensure(client.MaxAttempts(3)))
 		require.NotContains(t, ensure(client.Revision(1)), "stay")
 		require.Equal(t, "type=a", filter())
-		for _, complete := range []client.QueueOption{client.Revision(2), client.Complete()} {
+		for _, complete := range []client.QueueOption{client.Revision(3), client.Complete()} {
 			ensure(client.Match("type=a"))
 			require.Contains(t, ensure(complete), `could remove or move messages: dead_expired=yes"`)
 			require.Empty(t, filter())
 		}
-		require.Contains(t, ensure(client.Revision(1)), "revision 2 is in force")
+		require.Contains(t, ensure(client.Revision(1)), "revision 3 is in force")
 	})
 }
 
@@ -79,5 +79,20 @@ func TestACompleteTopicGetsTheBrokersDefaultsAndLosesNoMessages(t *testing.T) {
 
 		_, err := client.TopicSettings(client.TopicComplete())
 		require.ErrorIs(t, err, protocol.BadRequest)
+	})
+}
+
+func TestTheRevisionInForceResetsNoSettingOfATopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client(warningsTo(new(bytes.Buffer)))
+		maxIDs := func(options ...client.TopicOption) uint64 {
+			info, err := c.EnsureTopic(t.Context(), "t", options...)
+			require.NoError(t, err)
+			value, _ := info.Settings.Get(protocol.SettingMaxIDs)
+			return value
+		}
+		require.EqualValues(t, 777, maxIDs(client.TopicMaxIDs(777), client.TopicRevision(1)))
+		require.EqualValues(t, 777, maxIDs(client.TopicRevision(1)))
+		require.NotEqualValues(t, 777, maxIDs(client.TopicRevision(2)))
 	})
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
-// they change, so that an older instance of the program cannot undo them. It implies Complete. See
-// docs/reference/revisions.md.
+// they change, so that an older instance of the program cannot undo them. It implies Complete, which
+// resets nothing while the number is the one in force. See docs/reference/revisions.md.
 func Revision(n uint64) QueueOption {
 	return func(c *queue.Config) error {
 		if err := settingrules.CheckRevision(n); err != nil {

@@ -240,7 +240,7 @@ func (cliDriver) Redrive(ctx context.Context, e behavior.Endpoint, onlyFailed bo
 }
 
 func declareOnTheCommandLine(ctx context.Context, e behavior.Endpoint, d behavior.Declaration) error {
-	return runCommand(ctx, e, "", io.Discard, "queues", "set", behavior.Topic, "q",
+	return runCommand(ctx, e, "", io.Discard, "queues", "set", behavior.Topic, "q", "--yes",
 		fmt.Sprint("max_attempts=", d.MaxAttempts), fmt.Sprint("revision=", d.Revision), fmt.Sprint("--complete=", d.Complete))
 }
 

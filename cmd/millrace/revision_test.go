@@ -70,7 +70,7 @@ func TestSetWithARevisionIsComplete(t *testing.T) {
 		} {
 			_, warning := run(c.set + c.change)
 			require.NotContains(t, warning, "stay")
-			for _, dry := range []string{" --dry-run", ""} {
+			for _, dry := range []string{" --dry-run", " --yes"} {
 				table, warning := run(c.set + c.change + " revision=3" + dry)
 				require.Regexp(t, c.reset, table)
 				_, protected, _ := strings.Cut(warning, "could remove or move messages: ")
@@ -79,5 +79,21 @@ func TestSetWithARevisionIsComplete(t *testing.T) {
 			table, _ := run(c.set + c.change + " --complete")
 			require.NotRegexp(t, c.reset, table)
 		}
+	})
+}
+
+func TestSetAsksBeforeARevisionResetsAQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", strings.Fields("queues create t q --match type=a --dead-letters private ordered=yes revision=1")...)
+		raise := strings.Fields("queues set t q max_attempts=10 revision=2")
+		refused := talk(b, "", raise...)
+		require.NotZero(t, refused.code)
+		require.Contains(t, refused.stderr, "does not name: ordered=yes dead_letter=private match=")
+
+		must(t, b, "", strings.Fields("queues set t q max_attempts=10 revision=1")...)
+		require.Contains(t, must(t, b, "", "queues", "show", "t", "q"), "type=a")
+		must(t, b, "q\n", raise...)
+		require.NotContains(t, must(t, b, "", "queues", "show", "t", "q"), "type=a")
 	})
 }

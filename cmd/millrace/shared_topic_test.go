@@ -90,7 +90,7 @@ func TestAWorkerWithAnOlderFilterIsToldOfRevisions(t *testing.T) {
 		worker := strings.Fields("consume orders --queue q --match type=a -n 1")
 		require.Contains(t, talk(b, "", worker...).stderr, "give each deployment a revision")
 
-		must(t, b, "", strings.Fields("queues set orders q revision=2")...)
+		must(t, b, "", strings.Fields("queues set orders q revision=2 --yes")...)
 		older, err := b.Client().Queue("orders", "q", client.Match("type=a"), client.Revision(1))
 		require.NoError(t, err)
 		for d, err := range older.Deliveries(t.Context()) {

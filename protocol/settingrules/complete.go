@@ -20,14 +20,27 @@ import (
 func CompleteQueue(topic string, queue, declared *protocol.SubscriptionSpec) protocol.SubscriptionSpec {
 	change := *declared
 	change.Settings = slices.Clone(declared.Settings)
-	for _, s := range undeclaredInQueue(queue, declared) {
-		if !savesJobs(s, declared) {
-			change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: queueDefault(s.ID, declared)})
-		}
+	if CompareQueueRevision(declared.Settings, queue.Settings).Repeats() {
+		return change
+	}
+	for _, s := range resettableInQueue(queue, declared) {
+		change.Settings = append(change.Settings, protocol.Setting{ID: s.ID, Value: queueDefault(s.ID, declared)})
 	}
 	change.DeadLetter = cmp.Or(declared.DeadLetter, DefaultDeadLetter(topic))
 	change.Match = cmp.Or(declared.Match, protocol.NoFilter)
 	return change
+}
+
+// ResetInQueue lists, as NAME=VALUE, what a queue loses because a complete declaration does not name it.
+func ResetInQueue(topic string, queue, declared *protocol.SubscriptionSpec) []string {
+	if compared := CompareQueueRevision(declared.Settings, queue.Settings); compared.Outdated() || compared.Repeats() {
+		return nil
+	}
+	return append(assignments(resettableInQueue(queue, declared)), undeclaredTexts(topic, queue, declared)...)
+}
+
+func resettableInQueue(queue, declared *protocol.SubscriptionSpec) []protocol.Setting {
+	return slices.DeleteFunc(undeclaredInQueue(queue, declared), func(s protocol.Setting) bool { return savesJobs(s, declared) })
 }
 
 // SettingsAfterComplete returns the settings that a queue stores after a complete declaration. Those that are stored only
@@ -69,6 +82,9 @@ func queueDefault(id protocol.SettingID, declared *protocol.SubscriptionSpec) ui
 // cannot lose partitions, so a lower number is left out instead of making the rollback fail.
 func CompleteTopic(current, declared, defaults protocol.TopicSettings) protocol.TopicSettings {
 	change := slices.DeleteFunc(slices.Clone(declared), func(s protocol.Setting) bool { return lowersPartitions(current, s) })
+	if CompareTopicRevision(declared, current).Repeats() {
+		return change
+	}
 	for _, s := range undeclaredInTopic(current, declared, defaults) {
 		reset := protocol.Setting{ID: s.ID, Value: valueOrDefault(defaults, s.ID)}
 		// Any cleanup is assumed, because the change may set another.
@@ -104,14 +120,18 @@ func KeptInQueue(topic string, queue, declared *protocol.SubscriptionSpec) []str
 	if CompareQueueRevision(declared.Settings, queue.Settings).Outdated() {
 		return nil
 	}
-	kept := assignments(undeclaredInQueue(queue, declared))
+	return append(assignments(undeclaredInQueue(queue, declared)), undeclaredTexts(topic, queue, declared)...)
+}
+
+// undeclaredTexts returns the queue's dead-letter topic and filter as NAME=VALUE, unless they are named or the default.
+func undeclaredTexts(topic string, queue, declared *protocol.SubscriptionSpec) (texts []string) {
 	if declared.DeadLetter == "" && queue.DeadLetter != "" && queue.DeadLetter != DefaultDeadLetter(topic) {
-		kept = append(kept, "dead_letter="+queue.DeadLetter)
+		texts = append(texts, "dead_letter="+queue.DeadLetter)
 	}
 	if declared.Match == "" && queue.Match != "" {
-		kept = append(kept, "match="+filterArgument(queue.Match))
+		texts = append(texts, "match="+filterArgument(queue.Match))
 	}
-	return kept
+	return texts
 }
 
 // KeptInTopic is KeptInQueue for a topic. It leaves out where messages are placed, which no rollback is expected to
@@ -134,7 +154,7 @@ func KeptWarning(kept []string) string {
 	if len(kept) == 0 {
 		return ""
 	}
-	return "these settings stay, because resetting them could remove or move messages: " + strings.Join(kept, " ")
+	return "these settings stay, because the revision is not new or resetting them could remove or move messages: " + strings.Join(kept, " ")
 }
 
 // undeclaredInQueue returns the queue's settings that are neither named nor at their defaults.

@@ -43,7 +43,7 @@ func (t QueueTopic) NewQueue(spec *protocol.SubscriptionSpec) (protocol.Subscrip
 }
 
 // ChangedQueue returns the definition of a queue after a change. What that omits stays, unless it is a complete
-// declaration. A pause stays in either case.
+// declaration that does not repeat the revision in force. A pause stays in either case.
 //
 // Errors: protocol.BadRequest, BadName.
 func (t QueueTopic) ChangedQueue(
@@ -53,7 +53,7 @@ func (t QueueTopic) ChangedQueue(
 	if err := CheckNewFilter(queue.Match, change.Match); err != nil {
 		return next, err
 	}
-	if isComplete {
+	if isComplete && !CompareQueueRevision(change.Settings, queue.Settings).Repeats() {
 		next.Settings = SettingsAfterComplete(t.Name, queue, change)
 		next.DeadLetter, next.Match = change.DeadLetter, change.Match
 	} else {

@@ -28,8 +28,8 @@ func CompareQueueRevision(declared, inForce protocol.SubscriptionSettings) Revis
 	return RevisionComparison{declared.Get(protocol.SettingRevision), inForce.Get(protocol.SettingRevision)}
 }
 
-// HasRevision reports whether the settings of a queue or a topic name a revision. Such a declaration is complete: the
-// number stands for one definition, whatever the earlier ones have set.
+// HasRevision reports whether the settings of a queue or a topic name a revision. Such a declaration is complete,
+// unless it repeats the revision in force.
 func HasRevision(declared []protocol.Setting) bool {
 	return slices.ContainsFunc(declared, func(s protocol.Setting) bool {
 		isRevision := s.ID == protocol.SettingRevision || s.ID == protocol.SettingTopicRevision
@@ -39,6 +39,10 @@ func HasRevision(declared []protocol.Setting) bool {
 
 // Outdated reports whether the request must have no effect. One without a revision is never outdated.
 func (c RevisionComparison) Outdated() bool { return c.Declared != 0 && c.Declared < c.InForce }
+
+// Repeats reports whether the request names the revision in force. It then changes only what it names, even if it is
+// complete, because other programs and operators may have added settings since that revision was first declared.
+func (c RevisionComparison) Repeats() bool { return c.Declared != 0 && c.Declared == c.InForce }
 
 // Warning tells the sender of an outdated request that it had no effect. It is empty for any other.
 func (c RevisionComparison) Warning() string {

@@ -261,7 +261,7 @@ func getQueue(a admin, in *getQueueInput) (queue, error) {
 type alterQueueInput struct {
 	queuePath
 	queueSettings
-	Complete *bool `json:"complete" doc:"The default is true if the settings name a revision. The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause stays."`
+	Complete *bool `json:"complete" doc:"The default is true if the settings name a revision; the revision in force resets nothing. The request is the whole definition: other settings, the filter and the dead-letter topic return to their defaults. A pause stays."`
 	Preview  bool  `query:"preview" json:"preview" doc:"Change nothing. The answer is the queue as it is, and its warning counts the unfinished jobs that the settings would remove."`
 }
 

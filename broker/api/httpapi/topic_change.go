@@ -9,7 +9,7 @@ import (
 type alterTopicInput struct {
 	topicPath
 	Settings settings `json:"settings" required:"yes" doc:"Settings that are not named keep their values, unless the request is complete."`
-	Complete *bool    `json:"complete" doc:"The default is true if the settings name a revision. Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
+	Complete *bool    `json:"complete" doc:"The default is true if the settings name a revision; the revision in force resets nothing. Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
 	Preview  bool     `query:"preview" json:"preview" doc:"Validate the settings and report the removal, without changing anything. This needs the right describe."`
 }
 

@@ -169,8 +169,8 @@ class Client:
         `match` is a filter, such as "type=order.refunded,payment.*", or "-" to remove it.
         `revision` numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is
         logged. With a revision, the result is the number in force.
-        With `revision` or `complete`, the settings, filter and dead-letter topic that the call omits return to their
-        defaults.
+        With a higher `revision`, or with `complete` and no revision, the settings, filter and dead-letter topic that
+        the call omits return to their defaults.
         """
         if revision is not None:
             settings["revision"] = revision

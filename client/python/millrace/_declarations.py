@@ -21,4 +21,5 @@ def send_change(http: Transport, path: str, body: Fields, complete: bool) -> Fie
 def warn_of_kept(subject: str, answer: Fields) -> None:
     """Logs the settings that stay although a complete declaration does not name them."""
     if kept := " ".join(answer.get("kept", ())):
-        log.warning("%s: these settings stay, because resetting them could remove or move messages: %s", subject, kept)
+        reason = "the revision is not new or resetting them could remove or move messages"
+        log.warning("%s: these settings stay, because %s: %s", subject, reason, kept)

@@ -222,16 +222,23 @@ class Queues:
     def _alter(self, queue: str) -> None:
         settings = self._numbered(self._settings.get(queue, {}))
         complete = is_complete(settings, self._complete)
-        if complete:  # the defaults of tasks differ from the broker's
+        path = topic_path(self.topic(queue), "queues", QUEUE)
+        if complete and not self._repeats_revision(path, settings):  # the defaults of tasks differ from the broker's
             settings = with_defaults(settings, self._defaults)
         if not settings:
             return
-        path = topic_path(self.topic(queue), "queues", QUEUE)
         answer = send_change(self.client._session().http, path, {"settings": encode_settings(settings)}, complete)
         subject = f"the queue of {self.topic(queue)}"
         self._warn_if_outdated(subject, settings, answer)
         if complete:
             warn_of_kept(subject, answer)
+
+    def _repeats_revision(self, path: str, declared: Settings) -> bool:
+        """A declaration with the revision in force resets nothing, so that a restart keeps an operator's changes."""
+        if "revision" not in declared:
+            return False
+        in_force = revision_in_force(parse(self.client._session().http.send(Request("GET", path)).body))
+        return str(declared["revision"]) == str(in_force)
 
     def _numbered(self, settings: Settings) -> Settings:
         """Adds the application's revision to settings in the code."""

@@ -57,8 +57,8 @@ class Tasks:
 
     `queues` has queue settings by name, such as {"mail": {"rate": "5/s"}}. `topics` has the settings of their topics
     by the same names, such as {"mail": {"partitions": 4}}. `revision` numbers these settings and the schedules, from
-    1. Raise it when they change, so that a worker with older code cannot undo them. With `revision` or `complete`, a
-    worker returns the settings that they omit to their defaults.
+    1. Raise it when they change, so that a worker with older code cannot undo them. With a higher `revision`, or
+    with `complete`, a worker returns the settings that they omit to their defaults.
 
     Arguments and results keep their types by the annotations, or are refused. With `strict_types=False`, plain tuples
     arrive as lists and dictionary keys as text.

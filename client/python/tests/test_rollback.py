@@ -25,3 +25,11 @@ def test_a_rollback_restores_the_defaults_of_tasks(millrace_client: Client, capl
 
     assert deploy(millrace_client, Tasks()) == second
     assert deploy(millrace_client, Tasks(revision=3)) == first
+
+
+def test_a_restart_keeps_what_an_operator_has_set(millrace_client: Client) -> None:
+    first = deploy(millrace_client, Tasks(revision=1))
+    millrace_client.ensure_queue("tasks.default", "workers", rate="5/s", max_attempts=50)
+    _, queue = deploy(millrace_client, Tasks(revision=1))
+    assert (queue["rate"], queue["max_attempts"]) == ("5/s", "50")
+    assert deploy(millrace_client, Tasks(revision=2)) == first

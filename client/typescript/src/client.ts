@@ -40,7 +40,7 @@ export interface RevisionOptions extends Abortable {
 }
 
 export interface TopicOptions extends RevisionOptions {
-  /** Other settings return to the broker's defaults, unless that would remove or move messages. A revision implies it. */
+  /** Other settings return to the broker's defaults, unless that would remove or move messages. With a revision, only a higher one does that, also without this option. */
   complete?: boolean;
 }
 
@@ -65,7 +65,7 @@ export interface QueueOptions extends Abortable {
   match?: string;
   /** Numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is logged. */
   revision?: number;
-  /** The settings, filter and dead-letter topic that the call omits return to their defaults. A revision implies it. */
+  /** The settings, filter and dead-letter topic that the call omits return to their defaults. With a revision, only a higher one does that, also without this option. */
   complete?: boolean;
 }
 

@@ -23,5 +23,5 @@ export async function sendChange(http: Transport, path: string, fields: object, 
 /** Logs the settings that stay although a complete declaration does not name them. */
 export function warnOfKept(http: Transport, subject: string, { kept = [] }: Declared): void {
   if (kept.length === 0) return;
-  http.logger.warn(`millrace: ${subject}: these settings stay, because resetting them could remove or move messages: ${kept.join(' ')}`);
+  http.logger.warn(`millrace: ${subject}: these settings stay, because the revision is not new or resetting them could remove or move messages: ${kept.join(' ')}`);
 }

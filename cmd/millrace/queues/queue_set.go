@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
@@ -122,7 +123,8 @@ var Set = cli.Command{
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
 		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.\n" +
 		"# Confirmation\n" +
-		"If the change removes unfinished jobs, as latest=yes or retain=no can, the command says how many and asks for the queue's name, unless --yes is given.\n" +
+		"If the change removes unfinished jobs, as latest=yes or retain=no can, the command says how many and asks for the queue's name, unless --yes is given. " +
+		"It also asks before a higher revision resets a setting, unless --complete is given.\n" +
 		"# Filters\n" +
 		"A new --match also ends the waiting jobs that do not match. Filtered messages come back only with queues rewind.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
@@ -135,12 +137,13 @@ var Set = cli.Command{
 		o.match.Register(fs)
 		backlog := fs.Bool("filter-backlog", false, "end the waiting jobs that do not match the filter, if its change has left them")
 		agree := verb.ConsentFlags(fs, "changed")
-		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays; revision=N implies it")
+		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays; a higher revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
 			spec, err := o.spec("queues set", c)
 			if err != nil {
 				return err
 			}
+			asksToReset := !*complete
 			*complete = *complete || settingrules.HasRevision(spec.Settings)
 			hasChanges := *complete || len(spec.Settings) > 0 || spec.DeadLetter != "" || spec.Match != ""
 			switch {
@@ -155,7 +158,7 @@ var Set = cli.Command{
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) (err error) {
 				if hasChanges {
-					err = alterSubscription(ctx, c, cl, spec, alteration{agree: agree, filtersBacklog: *backlog, complete: *complete})
+					err = alterSubscription(ctx, c, cl, spec, alteration{agree: agree, filtersBacklog: *backlog, complete: *complete, asksToReset: asksToReset})
 				} else {
 					err = filterBacklog(ctx, c, cl, agree.Dry, false)
 				}
@@ -181,6 +184,7 @@ type alteration struct {
 	agree          *verb.Consent // a dry run computes and checks the result without changing anything
 	filtersBacklog bool          // also apply the filter to the messages that are already in the queue
 	complete       bool          // return what the definition does not name to its default
+	asksToReset    bool          // only a revision has made it complete, which the user may not expect
 }
 
 // alterSubscription changes a queue's settings, dead-letter topic or filter, and prints each before and after.
@@ -200,7 +204,11 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	if how.filtersBacklog { // the flag already asks for what the filter removes
 		previewed.Match = ""
 	}
-	if warnings := manage.PreviewQueueChange(ctx, cl, c.Args[0], &before, &previewed); len(warnings) > 0 {
+	warnings := manage.PreviewQueueChange(ctx, cl, c.Args[0], &before, &previewed)
+	if reset := settingrules.ResetInQueue(c.Args[0], &before.Spec, &declared); how.complete && how.asksToReset && len(reset) > 0 {
+		warnings = append(warnings, "a higher revision resets what the command does not name: "+strings.Join(reset, " "))
+	}
+	if len(warnings) > 0 {
 		for _, text := range warnings {
 			c.Notice("warning: %s", text)
 		}

@@ -73,7 +73,7 @@ var Set = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.TopicSettingFlags(fs)
 		agree := verb.ConsentFlags(fs, "changed")
-		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages; revision=N implies it")
+		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages; a higher revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
 			if err := settings.Arguments("topics set", c.Args[1:]); err != nil {
 				return err

@@ -37,6 +37,19 @@ var declarationCases = []testCase{
 		s.awaitRuns(2)
 	}},
 
+	{"a declaration with the revision in force changes only what it names", []Feature{Completing}, func(s *scene) {
+		s.queue("q", "max_attempts=8", "ordered=yes", "rate=1/h", "match=h=placed", "revision=2")
+		before := s.describe("q").Spec
+		s.declare(Declaration{MaxAttempts: 8, Revision: 2})
+		require.Equal(s, before, s.describe("q").Spec)
+
+		s.declare(Declaration{MaxAttempts: 3, Revision: 2, Complete: true})
+		after := s.describe("q").Spec
+		require.EqualValues(s, 3, after.Settings.Get(protocol.SettingMaxAttempts))
+		require.EqualValues(s, 1, after.Settings.Get(protocol.SettingOrdered))
+		require.Equal(s, before.Match, after.Match)
+	}},
+
 	{"a declaration loses no jobs by what it omits, and an outdated one changes nothing", []Feature{Completing}, func(s *scene) {
 		s.queue("q", "max_attempts=8", "rate=1/h", "dead_expired=yes", "match=h=placed", "revision=2")
 		before := s.describe("q").Spec
