@@ -22,7 +22,7 @@ ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.10.0-dev
+VERSION     ?= 0.11.0-dev
 CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
@@ -500,7 +500,7 @@ benchmarks: bench-tools ## Measure the published tables, and rewrite the README 
 	$(if $(ROWS)$(FLAGS),,bin/peers docs)
 
 bench-against: peers-build ## Compare every row with the build in AGAINST (default: the last release; ROWS=LIST, FLAGS=...)
-	bin/peers run -rows '$(or $(ROWS),all)' -against '$(or $(AGAINST),bin/tools/.release-0.9.0)' $(FLAGS)
+	bin/peers run -rows '$(or $(ROWS),all)' -against '$(or $(AGAINST),bin/tools/.release-0.10.0)' $(FLAGS)
 
 bench-docs: bin/peers ## Rewrite the tables of the README and the manual from bench/receipts
 	bin/peers docs

@@ -8,7 +8,7 @@ import (
 // This file names the version of a program whose version the linker did not set, as with go install.
 
 // development is the version of a build that is not a release. The Makefile and the Helm chart repeat it.
-const development = "0.10.0-dev"
+const development = "0.11.0-dev"
 
 // BuildVersion returns the version of the running program.
 func BuildVersion() string {
