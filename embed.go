@@ -31,7 +31,7 @@ type Options struct {
 	// Log receives the log of the broker and its client. The default discards it.
 	Log *slog.Logger
 
-	// UpgradeHold, if it is a release such as "0.9.0", keeps DataDir readable by that release and refuses newer features.
+	// UpgradeHold, if it is a release such as "0.10.0", keeps DataDir readable by that release and refuses newer features.
 	// It has no effect once this release has opened the directory without it.
 	UpgradeHold string
 }

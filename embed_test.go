@@ -59,8 +59,8 @@ func TestEmbeddedBrokerThatFailsToStartHoldsNothing(t *testing.T) {
 func TestEmbeddedBrokerHoldsAnUpgrade(t *testing.T) {
 	system.Test(t)
 	dir := t.TempDir()
-	_, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: "0.8.0"})
-	require.ErrorContains(t, err, "only at release 0.9.0")
+	_, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: "0.9.0"})
+	require.ErrorContains(t, err, "only at release 0.10.0")
 
 	nodeFileAfterRun := func(hold string) string {
 		b, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: hold})
@@ -70,7 +70,7 @@ func TestEmbeddedBrokerHoldsAnUpgrade(t *testing.T) {
 		require.NoError(t, err)
 		return string(content)
 	}
-	require.Contains(t, nodeFileAfterRun("0.9.0"), "millrace node 8 ")
-	require.Contains(t, nodeFileAfterRun(""), "millrace node 9 ")
-	require.Contains(t, nodeFileAfterRun("0.9.0"), "millrace node 9 ", "a late hold turns nothing off")
+	require.Contains(t, nodeFileAfterRun("0.10.0"), "millrace node 9 ")
+	require.Contains(t, nodeFileAfterRun(""), "millrace node 10 ")
+	require.Contains(t, nodeFileAfterRun("0.10.0"), "millrace node 10 ", "a late hold turns nothing off")
 }

@@ -75,7 +75,7 @@ type Options struct {
 
 	Upkeep time.Duration // interval of maintenance (retention, checkpoints), which first runs at start; 0 = 10 s, negative = only Tend runs it
 
-	// UpgradeHold, if it is a release such as "0.9.0", makes a standalone broker refuse what that release could not read.
+	// UpgradeHold, if it is a release such as "0.10.0", makes a standalone broker refuse what that release could not read.
 	// It has no effect on a directory that this release has opened without it.
 	UpgradeHold string
 

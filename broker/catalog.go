@@ -649,7 +649,7 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
 	s.GrownAt, s.GrownFrom = old.GrownAt, old.GrownFrom
-	if s.Partitions > old.Partitions && t.broker.GrowsWithIDs() {
+	if s.Partitions > old.Partitions {
 		s.GrownAt, s.GrownFrom = ids.GrowthTime(t.broker.rt.Time), old.Partitions
 	}
 	if err == nil && s.Partitions < old.Partitions {

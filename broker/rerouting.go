@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
@@ -17,12 +16,6 @@ import (
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
-	return t.CheckReroutingBy(t.broker.GrowsWithIDs(), changes)
-}
-
-// CheckReroutingBy is CheckRerouting for a change that another node makes. growsWithIDs is that node's GrowsWithIDs,
-// which can differ from this one's as an upgrade completes.
-func (t *Topic) CheckReroutingBy(growsWithIDs bool, changes protocol.TopicSettings) error {
 	// A request with an older revision changes nothing.
 	if t.outdates(changes) {
 		return nil
@@ -33,7 +26,7 @@ func (t *Topic) CheckReroutingBy(growsWithIDs bool, changes protocol.TopicSettin
 		return nil
 	}
 	for _, p := range t.Partitions() {
-		if err := t.checkReroutingOf(p, &s, growsWithIDs); err != nil {
+		if err := t.checkReroutingOf(p, &s); err != nil {
 			return err
 		}
 	}
@@ -41,14 +34,14 @@ func (t *Topic) CheckReroutingBy(growsWithIDs bool, changes protocol.TopicSettin
 }
 
 // checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.
-func (t *Topic) checkReroutingOf(p *Partition, s *Settings, growsWithIDs bool) error {
+func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
 	unavailable := p.PartLog().Unavailable()
 	switch {
 	case unavailable == nil:
 		if err := p.CheckMovingKeys(s); err != nil {
 			return err
 		}
-		if s.KeyHash == t.Settings().KeyHash && growsWithIDs {
+		if s.KeyHash == t.Settings().KeyHash {
 			return nil
 		}
 		return p.CheckRerouting(s.IDWindow)
@@ -64,9 +57,6 @@ func (t *Topic) checkReroutingOf(p *Partition, s *Settings, growsWithIDs bool) e
 	}
 	return nil
 }
-
-// GrowsWithIDs reports whether this node records when it adds partitions, so that they ask each other for message IDs.
-func (b *Broker) GrowsWithIDs() bool { return b.Level() >= meta.LevelGrowthWithIDs }
 
 // dependsOnKeys reports whether the topic, with the settings s, needs all messages of a key in one partition.
 func (t *Topic) dependsOnKeys(s *Settings) bool {

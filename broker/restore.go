@@ -196,9 +196,6 @@ func (m *clusterNode) seedTopic(ctx context.Context, s *stagedTopic) error {
 // has copied its logs. It then waits until the partitions have leaders that know the topic's queues.
 func (m *clusterNode) restoreTopic(ctx context.Context, s *stagedTopic) error {
 	live, rest := m.live.Load(), *s.topic
-	if !m.GrowsWithIDs() {
-		rest.GrownAt = 0
-	}
 	c := meta.CreateTopic{Name: s.Name, ID: s.ID, Settings: rest.Settings, Placement: rest.Partitions, Restored: &rest, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
 	rest.Settings, rest.Partitions = nil, nil
 	if err := m.propose(ctx, s.Name, meta.Command{CreateTopic: &c}); err != nil {

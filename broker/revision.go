@@ -58,9 +58,6 @@ func (t *Topic) redefineSubscription(ctx context.Context, s *subscription, decla
 	if err != nil {
 		return err
 	}
-	if err := t.requireLevelFor(&next); err != nil {
-		return err
-	}
 	return t.broker.catalog.alterSubscription(ctx, t, s, next, true)
 }
 

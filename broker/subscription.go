@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -172,15 +171,6 @@ func (t *Topic) queueRules() settingrules.QueueTopic {
 	return settingrules.QueueTopic{Name: t.name, TTL: t.Settings().TTL}
 }
 
-// requireLevelFor refuses the definition of a queue that has a setting which an older release lacks, until the upgrade
-// is complete.
-func (t *Topic) requireLevelFor(queue *protocol.SubscriptionSpec) error {
-	if queue.Settings.Get(protocol.SettingKeyRate) == 0 {
-		return nil
-	}
-	return t.broker.RequireLevel(meta.LevelKeyRate)
-}
-
 // checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with. skips may be nil.
 func (t *Topic) checkQueuesAllow(ttl time.Duration, skips func(queue string) bool) error {
 	t.subs.mu.Lock()
@@ -200,9 +190,6 @@ func (t *Topic) checkQueuesAllow(ttl time.Duration, skips func(queue string) boo
 func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
 	full, err := t.queueRules().NewQueue(spec)
 	if err != nil {
-		return err
-	}
-	if err := t.requireLevelFor(&full); err != nil {
 		return err
 	}
 	if err := t.admitQueue(spec.Name); err != nil {
@@ -391,9 +378,6 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
 	next, err := t.queueRules().ChangedQueue(&s.spec, changes, false)
 	if err != nil {
-		return err
-	}
-	if err := t.requireLevelFor(&next); err != nil {
 		return err
 	}
 	return t.broker.catalog.alterSubscription(ctx, t, s, next, changes.Match != "")

@@ -40,9 +40,6 @@ func (b *Broker) CreateSubscriptionAt(ctx context.Context, topic string, spec pr
 	if err != nil {
 		return err
 	}
-	if err := t.requireLevelFor(&spec); err != nil {
-		return err
-	}
 	spec.From, spec.Settings = protocol.Start, spec.Settings.WithPaused(false) // a partition that misses the record skips nothing
 	return b.catalog.edit(t, func() error {
 		if b.catalog.subscription(t, spec.Name) != nil {

@@ -211,7 +211,6 @@ func (t *Topic) checkAddressees(frames []byte) error {
 			return yield(s.generation, s.name)
 		})
 	}
-	compacts := t.Settings().Cleanup&protocol.CleanupCompact != 0
-	topic := redrives.Topic{Name: t.name, Compacts: compacts, Queues: queues, RequireLevel: t.broker.RequireLevel}
+	topic := redrives.Topic{Name: t.name, Queues: queues}
 	return topic.Admit(frames)
 }

@@ -91,15 +91,6 @@ func Instance(name string) GroupOption {
 	}
 }
 
-// Patient makes a rebalance wait up to 5 min for this member to release a partition. That is the default,
-// so the option changes nothing.
-func Patient() GroupOption {
-	return func(c *group.Config) error {
-		c.Patient = true
-		return nil
-	}
-}
-
 // SessionTimeout sets how long the broker waits for a silent member, or for an Instance to return, before
 // it reassigns the partitions. It is 1 s to 30 min in whole milliseconds; the default is 6 s, or 10 s with
 // Instance. A member sends a heartbeat every third of it, and at least every 2 s, whatever its loop does;

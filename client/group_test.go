@@ -300,7 +300,7 @@ func TestGroupExpelledMemberJoinsAgainOnTheSameConnection(t *testing.T) {
 
 func TestGroupInstanceNameInUseEndsTheLoop(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		conn, m := enter(t, listenScript(t), client.Instance("one"), client.Patient())
+		conn, m := enter(t, listenScript(t), client.Instance("one"))
 		require.Equal(t, "one", conn.joined.Instance)
 		require.Equal(t, protocol.GroupPatient, conn.joined.Flags)
 		conn.Refuse(conn.join, &protocol.Error{Code: protocol.Exists, Detail: "instance one"})

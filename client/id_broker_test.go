@@ -163,18 +163,6 @@ func TestAnIDWithOtherHeadersIsAConflictUnlessTheyAreForTracing(t *testing.T) {
 	})
 }
 
-func TestARepeatIsADuplicateAcrossTheUpgradeThatComparesHeaders(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		hold := "0.9.0"
-		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = hold }}))
-		first := withHeaders("a=1", "type=placed")
-		require.Equal(x, []string{"t/0@0", "=t/0@0"}, x.publish([]client.Message{first, withID("a=1")}), "0.9.0 remembers no headers")
-		hold = ""
-		x.b.Restart(true)
-		require.Equal(x, []string{"=t/0@0"}, x.publish([]client.Message{first}))
-	})
-}
-
 func TestIDsSurviveRestartsAndTrimsUntilTheirWindowEnds(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0", x.send("a=1"))

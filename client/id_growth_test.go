@@ -8,8 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -127,12 +125,4 @@ func TestAnIDThatSeveralKeysShareIsStillARepeatAfterGrowth(t *testing.T) {
 		require.NoError(x, x.set(client.TopicPartitions(3)))
 		require.Equal(x, []string{"shared!t/0@0", "shared!t/1@0", "=t/0@0", "=t/1@0"}, x.publish(messages, byDigit))
 	}, client.TopicPartitions(2))
-}
-
-func TestPartitionsCannotBeAddedToIDsWhileAnUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		x := newIDTopic(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.9.0" }}))
-		x.send("a=1")
-		require.ErrorContains(x, x.set(client.TopicPartitions(2)), "during an upgrade")
-	})
 }

@@ -1,9 +1,10 @@
 package protocol_test
 
 import (
+	"strings"
+
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"strings"
 )
 
 // accessVectors are the messages that authenticate clients and manage their access.
@@ -12,7 +13,6 @@ func accessVectors() []vector {
 		return request{Opcode: op, Correlation: id, Key: key, Message: m}
 	}
 	quotas := access.Quotas{Bytes: 1 << 20, Messages: 1000, Connections: 10, Topics: 5}
-	rule := access.Rule{Subject: access.SubjectUser, Name: "app", Resource: access.ResourceTopic, Match: access.MatchPrefix, Pattern: "orders.", Rights: access.RightsOf(RightRead, RightDescribe)}
 	info := access.UserInfo{Name: "app", Roles: access.RoleProducer, Password: true, Quotas: quotas, Changed: at, Tokens: []access.TokenInfo{{ID: "k3x9", Created: at, Expires: at + 1}}}
 	keys := access.ScramPut{Mechanism: "SCRAM-SHA-512", Iterations: 4096, Salt: "0123456789abcdef", StoredKey: strings.Repeat("k", 64), ServerKey: strings.Repeat("v", 64)}
 	return []vector{
@@ -35,22 +35,12 @@ func accessVectors() []vector {
 		{"user-delete-reply", "success without payload", response{Opcode: OpUserDelete, Correlation: 6}},
 		{"token-put", "a token that ends", call(OpTokenPut, 7, "app", &access.TokenPut{ID: "k3x9", Hash: strings.Repeat("h", 32), Expires: at})},
 		{"token-put-reply", "success without payload", response{Opcode: OpTokenPut, Correlation: 7}},
-		{"acl-put", "the user app may read topics that begin with orders.", call(OpACLPut, 8, "", &rule)},
-		{"acl-put-reply", "success without payload", response{Opcode: OpACLPut, Correlation: 8}},
-		{"acl-list", "from the third on", call(OpACLList, 9, "", &access.RuleList{Skip: 2})},
-		{"acl-list-reply", "the last page", response{Opcode: OpACLList, Correlation: 9, Items: 1, Message: &access.RuleListReply{Items: []access.Rule{rule}}}},
-		{"acl-delete", "the rule with those fields, whatever its rights", call(OpACLDelete, 10, "", &rule)},
-		{"acl-delete-reply", "success without payload", response{Opcode: OpACLDelete, Correlation: 10}},
-		{"acl-check", "may app write orders.new?", call(OpACLCheck, 11, "app", &access.RuleCheck{Right: RightWrite, Resource: access.ResourceTopic, Name: "orders.new"})},
-		{"acl-check-reply", "no", response{Opcode: OpACLCheck, Correlation: 11, Message: &access.RuleCheckReply{Reason: "nothing allows it"}}},
 		{"user-define", "a new user with keys for SCRAM-SHA-512", call(OpUserDefine, 12, "app", &access.UserDefine{Keys: keys, User: access.UserPut{What: access.UserNew}})},
 		{"user-define-reply", "the user after the change", response{Opcode: OpUserDefine, Correlation: 12, Message: &info}},
 		{"scram-put", "the keys of one mechanism", call(OpScramPut, 13, "app", &keys)},
 		{"scram-put-reply", "success without payload", response{Opcode: OpScramPut, Correlation: 13}},
 		{"scram-list", "the first page", call(OpScramList, 14, "", &TopicList{})},
 		{"scram-list-reply", "the last page", response{Opcode: OpScramList, Correlation: 14, Items: 1, Message: &access.ScramListReply{Items: []access.ScramUser{{Name: "app", SHA512: 4096}}}}},
-		{"acl-edit", "adds Kafka's operation All", call(OpACLEdit, 15, "", &access.RuleEdit{Rule: access.Rule{Name: "app", Pattern: "orders", Rights: access.KafkaACL | access.KafkaAll}})},
-		{"acl-edit-reply", "success without payload", response{Opcode: OpACLEdit, Correlation: 15}},
 		{"rule-change", "removes the rights of a range of hosts", call(OpRuleChange, 16, "", &access.RuleChange{Action: access.Remove, Items: hostRules})},
 		{"rule-change-reply", "success without payload", response{Opcode: OpRuleChange, Correlation: 16}},
 		{"rule-list", "the first page", call(OpRuleList, 17, "", &access.RuleList{})},
@@ -68,10 +58,10 @@ func accessSamples() map[string]message {
 	put := access.UserPut{What: 1, Roles: 2, Iterations: 3, Salt: "s", StoredKey: "k", ServerKey: "v", Quotas: quotas}
 	return map[string]message{
 		"Auth": &access.Auth{Mechanism: "m", Data: "d"}, "AuthReply": &access.AuthReply{Done: true, Data: "d", User: "u", Roles: 1},
-		"UserPut": &put, "ScramPut": &keys, "UserDefine": &access.UserDefine{Keys: keys, User: put}, "RuleEdit": &access.RuleEdit{Remove: true, Rule: rule},
+		"UserPut": &put, "ScramPut": &keys, "UserDefine": &access.UserDefine{Keys: keys, User: put},
 		"ScramListReply": &access.ScramListReply{More: true, Items: []access.ScramUser{{Name: "u", SHA256: 1, SHA512: 2}}},
 		"UserInfo":       &info, "UserListReply": &access.UserListReply{More: true, Items: []access.UserInfo{info}}, "TokenPut": &access.TokenPut{ID: "t", Hash: "h", Expires: 1},
-		"Rule": &rule, "RuleList": &access.RuleList{Skip: 1}, "RuleListReply": &access.RuleListReply{More: true, Items: []access.Rule{rule}},
+		"Rule": &rule, "RuleList": &access.RuleList{Skip: 1},
 		"RuleCheck": &access.RuleCheck{Right: 2, Resource: 1, Name: "n"}, "RuleCheckReply": &access.RuleCheckReply{Allowed: true, Reason: "r"},
 	}
 }

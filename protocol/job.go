@@ -2,19 +2,14 @@ package protocol
 
 import "unicode/utf8"
 
-// FeatureRate in a client's HELLO means that it knows SettingRate. Other clients are not told of a subscription's rate,
-// because they would refuse to send its settings back.
-const FeatureRate uint64 = 1 << 27
-
-// FeatureJobControl in a client's HELLO is FeatureRate for SettingFair to SettingRetain. In the reply it means that the
-// broker knows OpMessageCancel.
-const FeatureJobControl uint64 = 1 << 36
-
-// FeatureBackoffFreesKey in a client's HELLO is FeatureRate for SettingBackoffFreesKey.
-const FeatureBackoffFreesKey uint64 = 1 << 57
-
-// FeatureInheritance in a client's HELLO is FeatureRate for SettingInheritKey and SettingInheritPriority.
-const FeatureInheritance uint64 = 1 << 59
+// In a client's HELLO, these features make a broker of 0.10.0 or earlier show some settings to a client without
+// FeatureTaggedFields. Later brokers show all settings to every client.
+const (
+	FeatureRate            uint64 = 1 << 27
+	FeatureJobControl      uint64 = 1 << 36 // in the reply, it means that the broker knows OpMessageCancel
+	FeatureBackoffFreesKey uint64 = 1 << 57
+	FeatureInheritance     uint64 = 1 << 59
+)
 
 // An ack carries a job's result in its reason, after ResultPrefix.
 const (

@@ -9,8 +9,7 @@ const (
 	// SettingKeyHash selects how producers choose the partition of a key. Its value is a KeyHash.
 	SettingKeyHash SettingID = 27
 
-	// FeatureKeyHash in HELLO means that the client obeys SettingKeyHash. From other clients, the broker refuses
-	// keys that were placed by PartitionOf on a topic with another hash.
+	// FeatureKeyHash in HELLO means that the client obeys SettingKeyHash. Only brokers up to 0.10.0 read it.
 	FeatureKeyHash uint64 = 1 << 41
 )
 

@@ -5,7 +5,8 @@ import "github.com/millrace-mq/millrace/protocol/operation"
 // Opcode is the operation of a REQUEST.
 type Opcode uint16
 
-// The opcodes. Families start at multiples of 16.
+// The opcodes. Families start at multiples of 16. Released programs have used 0x75, 0x94 to 0x97 and 0x9E, so those
+// must not get a new meaning.
 const (
 	OpHello Opcode = 0x01
 	OpAuth  Opcode = 0x02
@@ -110,7 +111,6 @@ const (
 	OpSubscriptionHistory  Opcode = 0x72
 	OpOverview             Opcode = 0x73
 	OpOverviewHistory      Opcode = 0x74
-	OpJobStatus            Opcode = 0x75
 	OpJobWatch             Opcode = 0x76
 	OpJobLookup            Opcode = 0x77
 
@@ -149,14 +149,9 @@ const (
 	OpUserList   Opcode = 0x91
 	OpUserDelete Opcode = 0x92
 	OpTokenPut   Opcode = 0x93
-	OpACLPut     Opcode = 0x94
-	OpACLList    Opcode = 0x95
-	OpACLDelete  Opcode = 0x96
-	OpACLCheck   Opcode = 0x97
 	OpUserDefine Opcode = 0x9B
 	OpScramPut   Opcode = 0x9C
 	OpScramList  Opcode = 0x9D
-	OpACLEdit    Opcode = 0x9E
 	OpRuleChange Opcode = 0xBA
 	OpRuleList   Opcode = 0xBB
 	OpRuleCheck  Opcode = 0xBC

@@ -9,7 +9,7 @@ import (
 // FeatureTaggedFields in HELLO means that its sender handles fields among the settings that it does not know, so later
 // settings need no feature bit. A client skips them or sends them back unchanged, and a broker refuses them. The two
 // send a queue's filter as such a field. A broker repeats the bit once every node of its cluster has it.
-const FeatureTaggedFields uint64 = settings.FeatureTagged
+const FeatureTaggedFields uint64 = 1 << 61
 
 // SettingID names a setting of a topic or a queue on the wire. A newer broker may list ids for which Spec is nil.
 type SettingID uint16
@@ -190,10 +190,10 @@ const (
 	// SettingRetain is on by default. Brokers list it to clients with FeatureJobControl, if it was named or is off.
 	SettingRetain SettingID = 273
 
-	// Brokers list this only while it is not 0, and only to clients with FeatureBackoffFreesKey.
+	// Brokers list this only while it is not 0.
 	SettingBackoffFreesKey SettingID = 274
 
-	// These are on by default. Brokers list them to clients with FeatureInheritance, if they were named.
+	// These are on by default. Brokers list them if they were named.
 	SettingInheritKey      SettingID = 275
 	SettingInheritPriority SettingID = 276
 

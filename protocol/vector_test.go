@@ -245,7 +245,7 @@ explains the format; a client that encodes and decodes every vector here speaks 
 | schema.txt | SCHEMA_PUT, _GET, _LIST, _DELETE |
 | group.txt | GROUP_JOIN and what is pushed, GROUP_HEARTBEAT, _RELEASED, _LEAVE, _SUBSCRIBE, _LIST, _DESCRIBE, COMMIT, COMMITTED, SEEK |
 | operate.txt | CONNS, KILL, DRAIN, CONFIG, LOG_LEVEL, LOG_LINES, HEALTH |
-| access.txt | AUTH, USER_PUT, _DEFINE, _LIST, _DELETE, SCRAM_PUT, _LIST, TOKEN_PUT, ACL_PUT, _EDIT, _LIST, _DELETE, _CHECK |
+| access.txt | AUTH, USER_PUT, _DEFINE, _LIST, _DELETE, SCRAM_PUT, _LIST, TOKEN_PUT, RULE_CHANGE, _LIST, _CHECK |
 | data.txt | DATA frames: every layout, every prelude field, stamped and not, control records |
 | legacy.txt | handshakes, frames and answers of the legacy protocol |
 | reject-*.txt | bytes that must be refused, each with the code of the refusal |

@@ -27,10 +27,8 @@ func declaredMessages() map[string]message {
 		"ScramPut":              new(access.ScramPut),
 		"UserDefine":            new(access.UserDefine),
 		"ScramListReply":        new(access.ScramListReply),
-		"RuleEdit":              new(access.RuleEdit),
 		"Rule":                  new(access.Rule),
 		"RuleList":              new(access.RuleList),
-		"RuleListReply":         new(access.RuleListReply),
 		"RuleCheck":             new(access.RuleCheck),
 		"RuleCheckReply":        new(access.RuleCheckReply),
 		"RuleChange":            new(access.RuleChange),
@@ -179,7 +177,6 @@ func declaredMessages() map[string]message {
 		"JobFindings":           new(jobwire.Findings),
 		"OtherReaders":          new(jobwire.OtherReaders),
 		"OtherReadersReply":     new(jobwire.Readers),
-		"JobLookup":             new(jobwire.Lookup),
 		"JobStatus":             new(jobwire.Status),
 		"JobWatch":              new(jobwire.Watch),
 		"JobChanges":            new(jobwire.Changes),
@@ -238,10 +235,8 @@ func FuzzAuthReply(f *testing.F)             { fuzzMessage(f, "AuthReply") }
 func FuzzScramPut(f *testing.F)              { fuzzMessage(f, "ScramPut") }
 func FuzzUserDefine(f *testing.F)            { fuzzMessage(f, "UserDefine") }
 func FuzzScramListReply(f *testing.F)        { fuzzMessage(f, "ScramListReply") }
-func FuzzRuleEdit(f *testing.F)              { fuzzMessage(f, "RuleEdit") }
 func FuzzRule(f *testing.F)                  { fuzzMessage(f, "Rule") }
 func FuzzRuleList(f *testing.F)              { fuzzMessage(f, "RuleList") }
-func FuzzRuleListReply(f *testing.F)         { fuzzMessage(f, "RuleListReply") }
 func FuzzRuleCheck(f *testing.F)             { fuzzMessage(f, "RuleCheck") }
 func FuzzRuleCheckReply(f *testing.F)        { fuzzMessage(f, "RuleCheckReply") }
 func FuzzRuleChange(f *testing.F)            { fuzzMessage(f, "RuleChange") }
@@ -390,7 +385,6 @@ func FuzzJobLookups(f *testing.F)            { fuzzMessage(f, "JobLookups") }
 func FuzzJobFindings(f *testing.F)           { fuzzMessage(f, "JobFindings") }
 func FuzzOtherReaders(f *testing.F)          { fuzzMessage(f, "OtherReaders") }
 func FuzzOtherReadersReply(f *testing.F)     { fuzzMessage(f, "OtherReadersReply") }
-func FuzzJobLookup(f *testing.F)             { fuzzMessage(f, "JobLookup") }
 func FuzzJobStatus(f *testing.F)             { fuzzMessage(f, "JobStatus") }
 func FuzzJobWatch(f *testing.F)              { fuzzMessage(f, "JobWatch") }
 func FuzzJobChanges(f *testing.F)            { fuzzMessage(f, "JobChanges") }

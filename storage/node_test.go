@@ -27,7 +27,7 @@ func TestLevelOfADirectoryNeverFalls(t *testing.T) {
 	for _, c := range []struct {
 		level  uint32
 		format int
-	}{{0, 8}, {8, 8}, {9, 9}, {8, 9}} {
+	}{{0, 9}, {9, 9}, {10, 10}, {9, 10}} {
 		s, err := tryStore(t, disk, StoreOptions{Now: newClock().now, Level: c.level})
 		require.NoError(t, err)
 		requireNodeFormat(t, disk, c.format)

@@ -147,7 +147,7 @@ var hostile = map[string]struct {
 	"no settings":                   {"t: ", without("/TOPIC")},
 	"no manifest":                   {"has no MANIFEST", without("/MANIFEST")},
 	"no log":                        {"would be read-only", without("-0.wal")},
-	"a newer format":                {"from a newer millrace", edited(backupfile.HeadName, `"format":1`, `"format":9`)},
+	"a newer format":                {"from a newer millrace", edited(backupfile.HeadName, `"format":1`, `"format":99`)},
 	"no format":                     {"format 0", edited(backupfile.HeadName, `"format":1`, `"formal":1`)},
 	"no JSON":                       {"invalid character", edited(backupfile.HeadName, `{`, `[`)},
 	"a newer manifest":              {"written by a newer version", edited("/MANIFEST", "millrace manifest 1", "millrace manifest 9")},

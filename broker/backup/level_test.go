@@ -37,11 +37,11 @@ func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
 		release string
 		want    meta.Level
 	}{
-		{adminwire.UpgradeComplete, "0.8.0", 8},
-		{adminwire.UpgradeRolling, "0.9.0", 8},
-		{adminwire.UpgradeHeld, "0.9.0", 8},
 		{adminwire.UpgradeComplete, "0.9.0", 9},
-		{adminwire.UpgradeUnknown, "0.9.0", meta.CurrentLevel},
+		{adminwire.UpgradeRolling, "0.10.0", 9},
+		{adminwire.UpgradeHeld, "0.10.0", 9},
+		{adminwire.UpgradeComplete, "0.10.0", 10},
+		{adminwire.UpgradeUnknown, "0.10.0", meta.CurrentLevel},
 		{adminwire.UpgradeHeld, "99.0.0", meta.CurrentLevel},
 		{adminwire.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
 	} {
@@ -86,7 +86,7 @@ func TestAContinuousBackupNoticesALaterUpgrade(t *testing.T) {
 func TestARestoreRaisesAnOldDirectoryOnlyIfItAcceptsTheArchive(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, sealed.Write(disk, nodefile.Name, nodefile.Kind, 1, []byte(`{"id":1}`)))
-	require.ErrorContains(t, passOnLevel(disk, 9), "can still return to release 0.9.0")
+	require.ErrorContains(t, passOnLevel(disk, meta.CurrentLevel), "can still return to release 0.10.0")
 	require.Zero(t, levelOfDirectory(disk))
 
 	for _, tree := range []vfs.FS{disk, vfs.NewMem()} {
@@ -109,8 +109,8 @@ func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
 	})
 }
 
-// The clusters that cannot store data of level 9 yet, by what they say about it.
-var clustersAtLevel8 = map[string]clustertest.Options{
+// The clusters that cannot store data of the current level yet, by what they say about it.
+var clustersAtBaseLevel = map[string]clustertest.Options{
 	"the upgrade is held": {Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 		o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.BaseLevel
 	}},
@@ -122,11 +122,11 @@ var clustersAtLevel8 = map[string]clustertest.Options{
 	}},
 }
 
-func TestAnArchiveOfLevel9IsRefusedBeforeItsFilesAreRead(t *testing.T) {
+func TestAnArchiveOfTheCurrentLevelIsRefusedBeforeItsFilesAreRead(t *testing.T) {
 	var newer []byte
 	testenv.Run(t, func(t *testing.T) { newer = clusterSite(t, clustertest.Options{Nodes: 1}).deleted(1) })
 	onlyHead := newer[:bytes.Index(newer, []byte("topics/orders"))] // reading on would find it truncated
-	for reason, options := range clustersAtLevel8 {
+	for reason, options := range clustersAtBaseLevel {
 		testenv.Run(t, func(t *testing.T) {
 			s := clusterSite(t, options)
 			refusal := s.restore(onlyHead, "orders").stderr
@@ -138,8 +138,8 @@ func TestAnArchiveOfLevel9IsRefusedBeforeItsFilesAreRead(t *testing.T) {
 	}
 }
 
-// Release 0.9.0 accepts an archive of any level, but no format after BaseFormat.
-func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
+// Release 0.10.0 accepts an archive of any level, but no format after BaseFormat.
+func TestOnlyBackupsOfTheCurrentLevelHaveAFormatThatTheReleaseRefuses(t *testing.T) {
 	headOf := func(t *testing.T, archive []byte) (head backupfile.Head) {
 		require.NoError(t, json.Unmarshal(pieces(t, archive)[0].body, &head))
 		return head
@@ -159,7 +159,7 @@ func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			var options clustertest.Options
 			if held {
-				options = clustersAtLevel8["the upgrade is held"]
+				options = clustersAtBaseLevel["the upgrade is held"]
 			}
 			options.Nodes = 1
 			s := clusterSite(t, options)
@@ -171,7 +171,7 @@ func TestOnlyBackupsOfLevel9HaveAFormatThatRelease090Refuses(t *testing.T) {
 			testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
 				disk = o.FS
 				if held {
-					o.UpgradeHold = "0.9.0"
+					o.UpgradeHold = "0.10.0"
 				}
 			}})
 			requireFormat(t, pointOf(&site{T: t, disks: func() []vfs.FS { return []vfs.FS{disk} }}))
@@ -207,7 +207,7 @@ func (a *statusFailures) Ask(ctx context.Context, op protocol.Opcode, key string
 
 func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		s := clusterSite(t, clustersAtLevel8["the upgrade is held"])
+		s := clusterSite(t, clustersAtBaseLevel["the upgrade is held"])
 		made(t, s.cl, "orders", partitions(1))
 		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
 			wantWarning := failures == statusAttempts
@@ -265,8 +265,8 @@ func TestArchiveOfFormat6IsRestored(t *testing.T) {
 }
 
 // Each fixture has three messages.
-func TestArchivesOfFormats7And8AreRestored(t *testing.T) {
-	for _, format := range []string{"7", "8"} {
+func TestArchivesOfFormats7To9AreRestored(t *testing.T) {
+	for _, format := range []string{"7", "8", "9"} {
 		file := "testdata/format" + format + ".tar"
 		archive, err := os.ReadFile(file)
 		require.NoError(t, err)

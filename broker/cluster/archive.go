@@ -209,8 +209,7 @@ func (n *Node) reportArchive(r *report, s *replica.Status) {
 }
 
 // archiveProblems returns a line for the health report if archives cannot be copied, or if moves wait for an operator
-// because of them. A source that only runs an old release is not counted, because a failed health check would hold up
-// the rolling upgrade that solves it.
+// because of them.
 func (n *Node) archiveProblems() []string {
 	a, count := &n.archives, 0
 	a.mu.Lock()

@@ -26,8 +26,8 @@ import (
 const (
 	clusterFile            = "CLUSTER"
 	clusterFileKind        = "cluster"
-	clusterFileBaseVersion = 6 // at meta.BaseLevel
-	clusterFileVersion     = 7 // above it
+	clusterFileBaseVersion = 7 // at meta.BaseLevel
+	clusterFileVersion     = 8 // above it
 )
 
 // bootstrapState is what a member must know before it can read or receive the metadata log: which cluster it belongs

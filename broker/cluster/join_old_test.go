@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// startSeed returns the address of a node of release 0.9.0 that adds any node to a cluster at a level.
+// startSeed returns the address of a node of release 0.10.0 that adds any node to a cluster at a level.
 func startSeed(t *testing.T, level meta.Level) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -41,9 +41,9 @@ func TestANodeThatJoinsAClusterBelowTheBaseLevelSaysThatItIsAMember(t *testing.T
 	require.ErrorIs(t, refusal, ErrOldCluster)
 	self, f, err := readIdentity(disk)
 	require.NoError(t, err)
-	require.ErrorContains(t, refusal, "this node is now its member "+self.String()+": either start it with 0.9.0, or remove it")
+	require.ErrorContains(t, refusal, "this node is now its member "+self.String()+": either start it with 0.10.0, or remove it")
 	require.NotContains(t, refusal.Error(), "nothing has changed")
 	require.Equal(t, meta.BaseLevel-1, f.Reached)
 	_, _, err = sealed.Read(disk, clusterFile, clusterFileKind, clusterFileBaseVersion)
-	require.NoError(t, err, "release 0.9.0 can read the directory")
+	require.NoError(t, err, "release 0.10.0 can read the directory")
 }

@@ -44,8 +44,8 @@ func identityOf(t *testing.T, fixture string) *vfs.Mem {
 	return disk
 }
 
-// The newest versions of CLUSTER that the releases 0.8.0 and 0.9.0 read.
-const newestOf080, newestOf090 = 5, 6
+// The newest versions of CLUSTER that the releases 0.9.0 and 0.10.0 read.
+const newestOf090, newestOf0100 = 6, 7
 
 func admits(disk vfs.FS, newest int) bool {
 	return sealed.EitherIsBelow(disk, clusterFile, clusterFileKind, newest+1)
@@ -60,14 +60,14 @@ func raiseMember(disk vfs.FS) error {
 }
 
 func TestACommandDoesNotRaiseAMemberOfAnOldCluster(t *testing.T) {
-	disk := identityOf(t, "level7")
+	disk := identityOf(t, "level8")
 	require.ErrorIs(t, RaiseDirectory(disk), errOldMember)
-	require.True(t, admits(disk, newestOf080))
-	require.NoError(t, RaiseDirectory(identityOf(t, "level8")))
+	require.True(t, admits(disk, newestOf090))
+	require.NoError(t, RaiseDirectory(identityOf(t, "level9")))
 }
 
 func TestAMemberThatHasTheBaseLevelStartsOnAFullDisk(t *testing.T) {
-	disk := identityOf(t, "level8")
+	disk := identityOf(t, "level9")
 	full := vfs.Fault(disk, vfs.FailFrom(1, syscall.ENOSPC, vfs.OpCreate))
 	_, f, err := readIdentity(full)
 	require.NoError(t, err)
@@ -77,7 +77,7 @@ func TestAMemberThatHasTheBaseLevelStartsOnAFullDisk(t *testing.T) {
 }
 
 func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
-	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9} {
+	for fixture, reached := range map[string]meta.Level{"upgraded": 5, "level6": 6, "level7": 7, "level8": 8, "level9": 9, "level10": 10} {
 		disk := identityOf(t, fixture)
 		_, f, err := readIdentity(disk)
 		require.NoError(t, err)
@@ -89,20 +89,20 @@ func TestFoundingOfEachLevelIsReadAndRaised(t *testing.T) {
 		require.Equal(t, max(reached, meta.BaseLevel), f.Reached)
 		require.GreaterOrEqual(t, f.Level, meta.BaseLevel)
 		require.NoError(t, writeBootstrapState(disk, f))
-		require.False(t, admits(disk, newestOf080), fixture)
-		require.Equal(t, reached < 9, admits(disk, newestOf090), fixture)
+		require.False(t, admits(disk, newestOf090), fixture)
+		require.Equal(t, reached < 10, admits(disk, newestOf0100), fixture)
 	}
 }
 
 func TestAPowerCutWhileRaisingIsMadeUpFor(t *testing.T) {
 	for step, done := 1, false; !done; step++ {
-		disk := identityOf(t, "level7")
+		disk := identityOf(t, "level8")
 		done = raiseMember(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut")))) == nil
 		for seed := range uint64(16) {
 			image := disk.Crash(rand.New(rand.NewPCG(seed, 1)))
-			require.False(t, done && admits(image, newestOf080), "step %d", step)
+			require.False(t, done && admits(image, newestOf090), "step %d", step)
 			require.NoError(t, raiseMember(image))
-			require.False(t, admits(image, newestOf080), "step %d", step)
+			require.False(t, admits(image, newestOf090), "step %d", step)
 		}
 	}
 }

@@ -216,8 +216,7 @@ func (s *survey) replicas(id meta.PartitionID, want []meta.Replica, voters int) 
 	list := make([]replicaView, len(want))
 	for i, w := range want {
 		r := replicaView{Node: w.Node, State: adminwire.NoLeader}
-		// An old release reports no replica IDs (0), so the node alone has to match.
-		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && (r.ID == w.ID || r.ID == 0) }); at >= 0 {
+		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && r.ID == w.ID }); at >= 0 {
 			r = v.Replicas[at]
 		} else if led {
 			// The leader has not added this replica yet, so it lacks everything.

@@ -22,7 +22,7 @@ var (
 	newBuild  = peer.Build{Level: meta.CurrentLevel}
 )
 
-// upgrading runs a test on a cluster of release 0.9.0 with the topic orders.
+// upgrading runs a test on a cluster of release 0.10.0 with the topic orders.
 func upgrading(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node))) {
 	upgradingWith(t, nil, test)
 }
@@ -103,7 +103,7 @@ func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
 }
 
 func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
-	for hold, want := range map[string]adminwire.UpgradeState{"0.9.0": adminwire.UpgradeHeld, "": adminwire.UpgradeComplete} {
+	for hold, want := range map[string]adminwire.UpgradeState{"0.10.0": adminwire.UpgradeHeld, "": adminwire.UpgradeComplete} {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.New(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = heldBuild }})
 			n, now := c.NewNode(), func() int64 { return time.Now().UnixNano() }

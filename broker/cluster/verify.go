@@ -64,10 +64,9 @@ type indexRange struct {
 
 // sameVersion reports whether two replicas have compacted a segment to the same result, in which case their frames must
 // be identical. It compares the segments' sizes, and also their boundaries, because merged segments can have equal
-// sizes. An old release omits the boundaries, but nothing is merged while such a release is a member.
+// sizes.
 func (r *digestReply) sameVersion(other *digestReply) bool {
-	omitted := r.Segment == indexRange{} || other.Segment == indexRange{}
-	return r.Compacted == other.Compacted && (omitted || r.Segment == other.Segment)
+	return r.Compacted == other.Compacted && r.Segment == other.Segment
 }
 
 // frameSums is a list of (index u64 | sum u64 | size u32) by rising index; see replica.FrameSum.

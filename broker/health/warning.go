@@ -53,7 +53,7 @@ func Describe(warnings []Warning, named func(topic string) bool, whole bool) (li
 	return list
 }
 
-// TakeWarnings removes the warnings from a reply to HEALTH, and returns them. Older brokers send none.
+// TakeWarnings removes the warnings from a reply to HEALTH, and returns them.
 func TakeWarnings(reply *adminwire.HealthReply) (list []string) {
 	var problems []adminwire.HealthProblem
 	for _, p := range reply.Problems {

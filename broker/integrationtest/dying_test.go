@@ -97,7 +97,6 @@ func TestADyingJobDelaysNoOtherWait(t *testing.T) {
 	})
 }
 
-// A client of 0.9.0 asks only once.
 func TestOneRequestForAStatusFindsAJobDead(t *testing.T) {
 	withReader(t, clustertest.Options{Nodes: 1}, nil, func(s *site, _ *client.Client) {
 		s.publishPadded(1, 0)

@@ -309,17 +309,6 @@ func TestOnlyTheOwnerStoresALetterOfAVisibleRecord(t *testing.T) {
 	})
 }
 
-func TestAGroupsDeadLetterWaitsForTheUpgrade(t *testing.T) {
-	onChunkSite(t, 1, "0.9.0", func(site *chunkSite) {
-		s := flowSite{chunkSite: site}
-		s.publishValues("t", "bad", "good")
-		w := s.workGroup("totals", "t", client.Dead(errBadRecord))
-		defer w.stop()
-		require.Empty(s, w.take())
-		require.Contains(s, s.groupActivity("totals").Failing[0].Error, "upgrade to 0.10.0")
-	})
-}
-
 func TestARecordWithoutALetterDoesNotRepeatTheLettersAfterIt(t *testing.T) {
 	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
 		s.publishValues("t", "bad", "bad")

@@ -9,10 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -132,24 +129,6 @@ func TestALostPartitionDoesNotStopAQueueWithMaxInFlight(t *testing.T) {
 		lost.Kill()
 		publishTo(t, cl, 0, 0, 3)
 		c.Await("all jobs", func() bool { return started.Load() == 3 })
-	})
-}
-
-func TestMaxInFlightIsForEachPartitionWhileAnUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelSharedInFlight - 1}
-		}})
-		cl := c.Client()
-		_, err := cl.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(2))
-		require.NoError(t, err)
-		c.Settle()
-		jobs := concurrency{takes: time.Minute}
-		startWorkers(t, limitInFlight(t, cl, 1), 4, jobs.handle)
-		publishTo(t, cl, 0, 1, 2)
-		testenv.Sleep(time.Second)
-		most, _ := jobs.take()
-		require.Equal(t, 2, most)
 	})
 }
 

@@ -11,9 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
@@ -124,21 +121,6 @@ func TestALeaderWithoutAQuorumDeliversNothingAtAKeyRate(t *testing.T) {
 		require.NoError(t, err)
 		require.InDelta(t, 6, info.Counts.Leased, 1, "leases that would be delivered together")
 		c.Heal()
-	})
-}
-
-func TestKeyRateIsRefusedWhileAnUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelKeyRate - 1}
-		}}).Client()
-		jobQueue(t, c, 0, client.KeyRate(0, 0))
-		for _, name := range []string{"q", "new"} {
-			q, err := c.Queue("jobs", name, client.KeyRate(2, time.Second))
-			require.NoError(t, err)
-			_, err = q.Ensure(t.Context())
-			require.ErrorIs(t, err, protocol.Unsupported, name)
-		}
 	})
 }
 

@@ -12,9 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
-	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -376,21 +373,5 @@ func TestARewindKeepsWaitingJobsThatItsFilterDoesNotMatch(t *testing.T) {
 		s.failOver()
 		testenv.Sleep(10 * time.Second)
 		require.Equal(s, []string{"a", "b.waiting"}, s.received())
-	})
-}
-
-func TestAFilteredQueueIsNotRewoundWhileAnUpgradeIsHeld(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelFilteredRewinds - 1}
-		}}).Client()
-		rewind := client.Rewind{Topic: "jobs", Queue: "q"}
-		jobQueue(t, c, 0)
-		_, err := c.RewindQueue(t.Context(), rewind)
-		require.NoError(t, err)
-		_, err = c.AlterSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q", Match: "type=a"})
-		require.NoError(t, err)
-		_, err = c.RewindQueue(t.Context(), rewind)
-		require.ErrorIs(t, err, protocol.Unsupported)
 	})
 }

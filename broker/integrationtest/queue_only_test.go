@@ -110,26 +110,6 @@ func TestARedrivenCopyReplacesNoValueInACompactedTopic(t *testing.T) {
 	})
 }
 
-func TestARedriveToOneQueueOfACompactedTopicWaitsForTheUpgrade(t *testing.T) {
-	onChunkSite(t, 1, "0.9.0", func(site *chunkSite) {
-		s := flowSite{site, map[string]*client.Queue{}}
-		_, err := s.cl.EnsureTopic(s.Context(), "kv", client.TopicCleanup(protocol.CleanupCompact))
-		require.NoError(s, err)
-		s.queues["kv"] = ensuredQueue(s.T, s.cl, "kv", "q", client.DeadLetters("dead"), client.Prefetch(1))
-		s.enqueue("kv", client.Message{Key: []byte("k"), Value: []byte("v")})
-		s.take("kv", "v", dying)
-		testenv.Sleep(time.Second)
-		for _, atomic := range []bool{false, true} {
-			stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Atomic: atomic})
-			require.ErrorIs(s, err, protocol.Unsupported)
-			require.Zero(s, stats.Redriven)
-		}
-		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Into: "kv"})
-		require.NoError(s, err)
-		require.EqualValues(s, 1, stats.Redriven, "the letter has stayed")
-	})
-}
-
 func TestLettersDoNotHoldATopicThatHasItsOwnWorkers(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
@@ -179,38 +159,5 @@ func TestADelayedStepIsCancelledBesideOtherQueues(t *testing.T) {
 		testenv.Sleep(2 * time.Minute)
 		require.Empty(s, s.drain("a"))
 		require.Equal(s, []string{"first"}, s.drain("other"))
-	})
-}
-
-// Release 0.9.0 stores the same frame as a held broker does, and its compaction lets the copy replace the original.
-func TestACopyFromBeforeTheUpgradeStaysTheValueOfItsKey(t *testing.T) {
-	onChunkSite(t, 1, "0.9.0", func(site *chunkSite) {
-		s := flowSite{site, map[string]*client.Queue{}}
-		s.queues["kv"] = ensuredQueue(s.T, s.cl, "kv", "q", client.DeadLetters("dead"), client.Prefetch(1))
-		s.enqueue("kv", client.Message{Key: []byte("k"), Value: []byte("v")})
-		s.take("kv", "v", dying)
-		s.redriveAll()
-		s.take("kv", "v", succeeding)
-		s.enqueue("kv", client.Message{Key: []byte("end"), Value: []byte("last")})
-		s.take("kv", "last", succeeding)
-
-		_, err := s.cl.AlterTopic(s.Context(), "kv", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}})
-		require.NoError(s, err)
-		testenv.Sleep(time.Minute)
-		started, err := s.cl.CompactTopic(s.Context(), "kv", 0)
-		require.NoError(s, err)
-		_, err = s.cl.AwaitCompaction(s.Context(), "kv", started, nil)
-		require.NoError(s, err)
-
-		var offsets []uint64
-		for r, err := range s.cl.Read(s.Context(), "kv", client.From(protocol.Start), client.Until(protocol.End)) {
-			require.NoError(s, err)
-			offsets = append(offsets, r.Offset)
-		}
-		require.Equal(s, []uint64{1, 2}, offsets)
-
-		s.queues["new"] = ensuredQueue(s.T, s.cl, "kv", "new")
-		require.Equal(s, []string{"v", "last"}, s.drain("new"))
-		require.Equal(s, protocol.StateAcked, s.statusAt(s.queues["new"], 1).State)
 	})
 }

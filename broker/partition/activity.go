@@ -101,7 +101,7 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 	if window.Length < activity.Interval { // too short a time to tell the queue's rates
 		r.Unmeasured = r.Ready
 	}
-	withdrawn := q.reportedWithdrawals()
+	withdrawn := q.machine.Withdrawals()
 	r.Cancelled, r.Superseded, r.Purged = withdrawn.Cancelled, withdrawn.Superseded, withdrawn.Purged
 	r.Skipped = withdrawn.Skipped
 	r.Suspended = q.suspendedRules()

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/protocol"
@@ -113,9 +112,6 @@ func (q *queueState) noteReturnedJobs(decisions []protocol.Settled) {
 //
 //	any number of ( generation u32 | part )
 func (st *state) saveBacklogs(dst []byte) []byte {
-	if !st.part.partLog.Allows(meta.LevelSavedBacklogs) {
-		return dst
-	}
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
 		if b := &st.queues[generation].backlog; b.Used() {
 			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), b.AppendSnapshot)

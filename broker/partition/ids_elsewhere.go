@@ -32,7 +32,7 @@ func (p *Core) StartIDSearch(run *protocol.Run) *IDSearch {
 		return nil
 	}
 	s := &IDSearch{run: ids.NewRun(), done: make(chan struct{})}
-	s.err = s.run.Read(run, &p.partLog.Scope, &p.sharedIDs)
+	s.err = s.run.Read(run)
 	go func() {
 		defer close(s.done)
 		if s.err == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -18,15 +17,11 @@ const slotPassers = 16
 func (q *queueState) leased() int { return int(q.machine.Counts().Leased) }
 
 // configureSlots gives the slots the present limit and number of partitions. The state machine enforces the limit alone
-// when there is one partition, or while the cluster's version does not allow sharing.
+// when there is one partition.
 func (q *queueState) configureSlots() {
 	p := q.part
 	partitions := p.topic.Settings().Partitions
-	// The level never falls, and finding it takes a lock of the cluster.
-	allowed := func() bool {
-		return q.limiter.Slots.Shared() || !p.partLog.Replicated() || p.partLog.Allows(meta.LevelSharedInFlight)
-	}
-	if partitions > 1 && p.rt.queuePeers.Load() != nil && allowed() {
+	if partitions > 1 && p.rt.queuePeers.Load() != nil {
 		q.limiter.Slots.Configure(int(q.spec.Settings.Get(protocol.SettingMaxInFlight)), partitions)
 	}
 }

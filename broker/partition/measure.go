@@ -52,7 +52,7 @@ func (p *Core) EachQueue(
 	end := log.Visible().Offset
 	for _, q := range st.queues {
 		q.extend(end)
-		f(q.spec.Name, q.reportedCounts(), q.reportedWithdrawals(), q.oldestReady())
+		f(q.spec.Name, q.reportedCounts(), q.machine.Withdrawals(), q.oldestReady())
 	}
 	return st.delays.Len(), true
 }

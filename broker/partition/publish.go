@@ -80,7 +80,7 @@ func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Recei
 	if err == nil && b.ids == nil && ids.InRun(&entries[0].Run) {
 		b.ids = ids.NewRun()
 		defer b.ids.Release()
-		if err = b.ids.Read(&entries[0].Run, &b.part.partLog.Scope, &b.part.sharedIDs); err != nil {
+		if err = b.ids.Read(&entries[0].Run); err != nil {
 			err = b.part.partLog.At(err)
 		}
 	}

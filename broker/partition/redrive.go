@@ -21,7 +21,7 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 		return nil
 	}
 	p := st.part
-	topic := redrives.Topic{Name: p.topic.Name(), Compacts: p.partLog.Compacts(), Queues: st.queueNames, RequireLevel: p.topic.RequireLevel}
+	topic := redrives.Topic{Name: p.topic.Name(), Queues: st.queueNames}
 	for i := range runs {
 		if err := topic.Admit(runs[i].Run.Bytes); err != nil {
 			return p.partLog.At(err)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -83,11 +82,6 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 	}
 	if q.rewinds.requested > r.issued.Index {
 		return q.repeatedRewind(r.to)
-	}
-	if q.filter.Active() && q.part.partLog.Replicated() { // an older node could take over the replay
-		if err := q.part.topic.RequireLevel(meta.LevelFilteredRewinds); err != nil {
-			return done, err
-		}
 	}
 	if q.backfill != nil { // another rewind has begun since the queue was opened, so the queue looks empty
 		return done, q.part.partLog.At(jobwire.BackfillRefusal(q.spec.Name))

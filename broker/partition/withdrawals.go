@@ -5,9 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -17,17 +15,8 @@ import (
 // start to find its end.
 func (q *queueState) reportedCounts() protocol.QueueCounts {
 	c := q.counts()
-	c.Acked -= min(c.Acked, q.reportedWithdrawals().Skipped+q.filter.Filtered())
+	c.Acked -= min(c.Acked, q.machine.Withdrawals().Skipped+q.filter.Filtered())
 	return c
-}
-
-// reportedWithdrawals leaves out the counts that a checkpoint may not store yet, which would drop at every restart.
-func (q *queueState) reportedWithdrawals() queue.Withdrawals {
-	w := q.machine.Withdrawals()
-	if !q.part.partLog.Allows(meta.LevelSavedWithdrawals) {
-		w.Purged, w.Skipped = 0, 0
-	}
-	return w
 }
 
 // QueueOutcomes returns, by name, the outcomes of the queues with these generations. An unavailable partition has none.
@@ -48,7 +37,7 @@ func (st *state) queueOutcomes(generations []uint32) map[string]settingrules.Out
 	byName := make(map[string]settingrules.Outcomes)
 	for _, generation := range generations {
 		if q := st.queues[generation]; q != nil {
-			w := q.reportedWithdrawals()
+			w := q.machine.Withdrawals()
 			byName[q.spec.Name] = settingrules.Outcomes{Generation: generation, Partition: st.part.number,
 				Cancelled: w.Cancelled, Purged: w.Purged, Replaced: w.Superseded, Skipped: w.Skipped}
 		}
@@ -60,9 +49,6 @@ func (st *state) queueOutcomes(generations []uint32) map[string]settingrules.Out
 //
 //	any number of ( generation u32 | purged u64 | skipped u64 )
 func (st *state) saveWithdrawals(dst []byte) []byte {
-	if !st.part.partLog.Allows(meta.LevelSavedWithdrawals) {
-		return dst
-	}
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
 		if w := st.queues[generation].machine.Withdrawals(); w.Purged > 0 || w.Skipped > 0 {
 			dst = binary.BigEndian.AppendUint32(dst, generation)

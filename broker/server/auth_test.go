@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -200,15 +201,15 @@ func TestAuthUsersAndRulesAreChangedOverTheWire(t *testing.T) {
 		require.NoError(t, list.Decode(root.must(root.call(protocol.OpUserList, 0, 0, "", &protocol.TopicList{}))))
 		require.Len(t, list.Items, 2)
 		rule := access.Rule{Name: "app", Pattern: "orders", Rights: access.RightsOf(protocol.RightRead)}
-		root.must(root.call(protocol.OpACLPut, 0, 0, "", &rule))
-		var rules access.RuleListReply
-		require.NoError(t, rules.Decode(root.must(root.call(protocol.OpACLList, 0, 0, "", &access.RuleList{}))))
-		require.Equal(t, []access.Rule{rule}, rules.Items)
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Replace, rule)))
+		var rules access.RulePage
+		require.NoError(t, rules.Decode(root.must(root.call(protocol.OpRuleList, 0, 0, "", &access.RuleList{}))))
+		require.Equal(t, []access.Rule{rule}, access.Rules(rules.Items))
 		var check access.RuleCheckReply
-		require.NoError(t, check.Decode(root.must(root.call(protocol.OpACLCheck, 0, 0, "app", &access.RuleCheck{Right: protocol.RightRead, Name: "orders"}))))
+		require.NoError(t, check.Decode(root.must(root.call(protocol.OpRuleCheck, 0, 0, "app", &access.HostCheck{Check: access.RuleCheck{Right: protocol.RightRead, Name: "orders"}}))))
 		require.Equal(t, access.RuleCheckReply{Allowed: true, Reason: `allow user app topic exact "orders" read`}, check)
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &rule))
-		require.Equal(t, protocol.UnknownUser, root.refused(root.call(protocol.OpACLDelete, 0, 0, "", &rule)).Code)
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, rule)))
+		require.Equal(t, protocol.UnknownUser, root.refused(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, rule))).Code)
 		require.Equal(t, protocol.BadRequest, root.refused(root.call(protocol.OpUserDelete, 0, 0, "root", nil)).Code, "nobody could undo it")
 		require.Equal(t, protocol.BadRequest, root.refused(user("root", access.UserPut{What: access.UserRoles})).Code)
 		root.must(root.call(protocol.OpUserDelete, 0, 0, "app", nil))
@@ -218,12 +219,17 @@ func TestAuthUsersAndRulesAreChangedOverTheWire(t *testing.T) {
 	})
 }
 
+func changeOf(action access.Action, rule access.Rule) *access.RuleChange {
+	return &access.RuleChange{Action: action, Items: []access.HostRule{{Rule: rule}}}
+}
+
 func TestAuthOffRefusesUserAdministration(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
 		for _, o := range protocol.Opcodes {
-			if o.Opcode < protocol.OpUserPut || o.Opcode > protocol.OpACLEdit || strings.HasPrefix(o.Name, "RESTORE_") {
+			subject, _, _ := strings.Cut(o.Name, "_")
+			if !slices.Contains([]string{"USER", "TOKEN", "SCRAM", "RULE"}, subject) {
 				continue
 			}
 			var m message
@@ -234,18 +240,16 @@ func TestAuthOffRefusesUserAdministration(t *testing.T) {
 				m = &access.UserDefine{}
 			case protocol.OpScramPut:
 				m = &access.ScramPut{}
-			case protocol.OpACLEdit:
-				m = &access.RuleEdit{}
 			case protocol.OpUserList, protocol.OpScramList:
 				m = &protocol.TopicList{}
 			case protocol.OpTokenPut:
 				m = &access.TokenPut{ID: "x"}
-			case protocol.OpACLPut, protocol.OpACLDelete:
-				m = &access.Rule{}
-			case protocol.OpACLList:
+			case protocol.OpRuleChange:
+				m = changeOf(access.Replace, access.Rule{})
+			case protocol.OpRuleList:
 				m = &access.RuleList{}
-			case protocol.OpACLCheck:
-				m = &access.RuleCheck{}
+			case protocol.OpRuleCheck:
+				m = &access.HostCheck{}
 			}
 			e := p.refused(p.call(o.Opcode, 0, 0, "mallory", m))
 			require.Equal(t, protocol.Unsupported, e.Code, o.Name)

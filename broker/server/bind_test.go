@@ -45,15 +45,15 @@ func TestResumedLeaderMakesTheForwardingNodeRetry(t *testing.T) {
 func TestResumedServerRefusesChangesThatCanUndoNewerOnes(t *testing.T) {
 	resumed, running := &conn{server: resumedServer()}, &conn{server: &Server{}}
 	for _, op := range []protocol.Opcode{
-		protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
-		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpACLEdit, protocol.OpRuleChange,
+		protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut,
+		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpRuleChange,
 		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronDeclare, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel,
 	} {
 		require.ErrorIs(t, resumed.admitChange(&request{opcode: op}), protocol.Throttled, "%v", op)
 		require.NoError(t, running.admitChange(&request{opcode: op}), "%v", op)
 	}
-	require.NoError(t, resumed.admitChange(&request{opcode: protocol.OpACLList}))
+	require.NoError(t, resumed.admitChange(&request{opcode: protocol.OpRuleList}))
 	_, err := resumed.server.runExecution(t.Context(), &forward.Execution{Opcode: protocol.OpCronPut})
 	require.ErrorContains(t, err, "resumed from a pause")
 }

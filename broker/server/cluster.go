@@ -63,7 +63,6 @@ type clusterConn struct {
 func (s *Server) joinCluster(c forward.Cluster) {
 	s.router = forward.New(forward.Options{Cluster: c, Serve: s.ServeForwarded, Buffers: s.buffers, Log: s.log,
 		DependsOnKeys: s.broker.DependsOnKeys,
-		GrowsWithIDs:  s.broker.GrowsWithIDs,
 		Topic: func(name string) (forward.Topic, error) {
 			t, err := s.broker.Topic(name)
 			if err != nil {

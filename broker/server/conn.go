@@ -92,7 +92,6 @@ type conn struct {
 	decompresses atomic.Bool // the client sent protocol.FeatureCompress
 	readsLZ4     atomic.Bool // the client sent protocol.FeatureLZ4
 	readsKafka   atomic.Bool // the client sent protocol.FeatureKafka
-	obeysKeyHash atomic.Bool // the client sent protocol.FeatureKeyHash
 
 	// atomic, written by any goroutine
 	lastOpcode     atomic.Uint32 // opcode of the last request

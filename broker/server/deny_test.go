@@ -167,7 +167,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtered, protocol.OpSchemaList)
 		classify(byKey, protocol.OpTopicDefine, protocol.OpTopicRedefine, protocol.OpTopicLabels, protocol.OpTopicReplicas)
 		classify(filtersFaults, protocol.OpGroupCall, protocol.OpGroupInspect) // TestGroupCallNeedsRightsOnTopics
-		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders, protocol.OpJobStatus, protocol.OpJobWatch, protocol.OpJobLookup, protocol.OpJobFind, protocol.OpJobBranches, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows, protocol.OpRecordTimes, protocol.OpProducerList)
+		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders, protocol.OpJobWatch, protocol.OpJobLookup, protocol.OpJobFind, protocol.OpJobBranches, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows, protocol.OpRecordTimes, protocol.OpProducerList)
 		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit, protocol.OpProducerClose)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)
 		classify(byKey, protocol.OpClusterStatus) // without a key: TestStatusNamesOnlyTopicsThatTheUserMayDescribe
@@ -183,8 +183,8 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtersFaults, protocol.OpOverview, protocol.OpGroupActivity, protocol.OpUnavailable) // TestOverviewShowsOnlyWhatTheUserMayDescribe
 		classify(reachesNoTopic, protocol.OpOverviewHistory, protocol.OpPreflight, protocol.OpRehearse, protocol.OpBind)
 		classify(forAdmins, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines, protocol.OpUserPut,
-			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLList, protocol.OpACLDelete, protocol.OpACLCheck)
-		classify(forAdmins, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpScramList, protocol.OpACLEdit, protocol.OpRuleChange, protocol.OpRuleList, protocol.OpRuleCheck)
+			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut)
+		classify(forAdmins, protocol.OpUserDefine, protocol.OpScramPut, protocol.OpScramList, protocol.OpRuleChange, protocol.OpRuleList, protocol.OpRuleCheck)
 		classify(reachesNoTopic, protocol.OpHello, protocol.OpAuth, protocol.OpClose, protocol.OpUnsubscribe, protocol.OpGroupLeave)
 		classify(func(op protocol.Opcode, topic string) {
 			refused(op, 0, "x", &txn.Add{Partitions: []txn.Partition{{Topic: "mine"}, {Topic: topic}}})

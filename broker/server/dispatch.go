@@ -81,8 +81,8 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	removing := c.session().RemovingSettings(r.forService())
 	reply, err := c.dispatch(&r)
 	// An async request is answered later, by another goroutine or node.
-	if err == nil && !r.async {
-		reply, err = withKnownSettings(c.features, r.opcode, reply)
+	if err == nil && !r.async && c.features&protocol.FeatureTaggedFields != 0 {
+		reply, err = withTaggedFilters(r.opcode, reply)
 	}
 	if err == nil && !r.async {
 		err = c.respond(&r, reply)

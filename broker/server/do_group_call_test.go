@@ -133,7 +133,7 @@ func TestGroupJoinInPartsNeedsItsRightsUntilTheLastPart(t *testing.T) {
 		p := s.withToken("reader", []access.Rule{on(access.ResourceGroup, "g", protocol.RightRead), read})
 		p.must(p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupMore, Topics: []string{"t"}}))
 		read.Name = "reader"
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &read))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, read)))
 		h, _ := p.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupContinues})
 		require.Equal(t, protocol.Denied, h.Status())
 	})

@@ -148,10 +148,6 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		maxMessage = max(maxMessage, protocol.MaxDecompressed)
 	}
 	whole, err := check(b[protocol.HeaderSize:total:total], maxMessage)
-	// Check that the keys belong to this partition. A redrive is exempt, because it returns messages to where they were.
-	if err == nil && h.RunFlags()&protocol.RunRedrive == 0 {
-		err = c.checkKeys(settings, d.part.Number(), whole.Bytes)
-	}
 	if err == nil && h.RunFlags()&protocol.RunRedrive != 0 {
 		err = d.part.Groups().CheckClassicRecipients(redrives.GroupTickets(whole.Bytes))
 	}

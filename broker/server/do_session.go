@@ -38,7 +38,6 @@ func doHello(c *conn, r *request) (message, error) {
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.readsLZ4.Store(m.Features&protocol.FeatureLZ4 != 0)
 	c.readsKafka.Store(m.Features&protocol.FeatureKafka != 0)
-	c.obeysKeyHash.Store(m.Features&protocol.FeatureKeyHash != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
 	c.mayRest.Store(m.Features&protocol.FeatureRest != 0)
 	c.delayHello(r)

@@ -122,9 +122,6 @@ func doTransact(c *conn, r *request) (message, error) {
 	// The request is complete. Decode it, and check the rights and the keys.
 	topic, m := string(r.key), new(txn.Request)
 	err = c.admitTransaction(topic, m, whole)
-	if err == nil {
-		err = c.checkTransactionKeys(m)
-	}
 	if err != nil {
 		if len(m.Input.Acks) > 0 {
 			c.noteRefusedSettlement(topic, m.Input.Name, err, txn.TargetTopics(m.Shares)...)

@@ -57,7 +57,6 @@ func (c *conn) serveForwarded() error {
 	c.remoteAddr.Store(&origin.Addr)
 	c.helloDone, c.maxFrame = true, origin.MaxFrame
 	c.closesAfterGoAway.Store(origin.Leaves)
-	c.obeysKeyHash.Store(origin.ObeysKeyHash)
 	c.decompresses.Store(origin.Decompresses)
 	c.readsLZ4.Store(origin.ReadsLZ4)
 	c.readsKafka.Store(origin.ReadsKafka)
@@ -269,7 +268,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		if err := changes.Decode(e.Args); err != nil || len(led) == 0 {
 			return result, err
 		}
-		if err := led[0].Topic().CheckReroutingBy(e.Flags&forward.AlterGrowsWithIDs != 0, changes); err != nil {
+		if err := led[0].Topic().CheckRerouting(changes); err != nil {
 			return result, err
 		}
 		return result, forward.Concurrently(led, confirm) // a former leader lacks the newest IDs

@@ -230,7 +230,6 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		if reply := c.subscribeAtFollower(r, d); reply != nil {
 			return reply, nil
 		}
-		c.dropSlicesFlag(r)
 		m.Subscribe(remote, id, r.frame)
 	default:
 		m.Request(remote, r.frame)
@@ -336,7 +335,7 @@ type downstream struct{ *conn }
 func (c downstream) Origin() forward.Origin {
 	return forward.Origin{User: c.user(), Principal: c.principal(), Host: c.host(),
 		Addr: *c.remoteAddr.Load(), Client: *c.clientName.Load(), MaxFrame: c.maxFrame, Leaves: c.closesAfterGoAway.Load(),
-		Decompresses: c.decompresses.Load(), ReadsLZ4: c.readsLZ4.Load(), ReadsKafka: c.readsKafka.Load(), ObeysKeyHash: c.obeysKeyHash.Load()}
+		Decompresses: c.decompresses.Load(), ReadsLZ4: c.readsLZ4.Load(), ReadsKafka: c.readsKafka.Load(), ObeysKeyHash: true}
 }
 
 // Acquire gives a forwarder exclusive use of the client's socket, and waits if another goroutine is writing. It first

@@ -93,44 +93,6 @@ func TestProducersObeyTheKeyHash(t *testing.T) {
 	})
 }
 
-func TestOlderClientsCannotSplitAKey(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t)
-		_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicPartitions(2), client.TopicKeyHash(protocol.KeyHashMurmur2))
-		require.NoError(t, err)
-		key := []byte("k")
-		for protocol.PartitionOf(key, 2) == client.Murmur2(key)%2 {
-			key = append(key, 'k')
-		}
-		wrong := protocol.PartitionOf(key, 2)
-		var batch protocol.Batch
-		require.NoError(t, batch.Add(key, []byte("v"), nil))
-		frame := batch.Seal()
-		var shares txn.Builder
-		require.NoError(t, shares.Add(txn.Target{Topic: "t", Partition: wrong}, protocol.Prelude{}, key, nil, nil))
-		request, err := (&txn.Request{Partition: wrong, Shares: shares.Shares()}).Encode()
-		require.NoError(t, err)
-		for _, n := range c.Nodes {
-			old := joinNode(t, n)
-			publish := func(partition uint32) *protocol.Error {
-				handle := old.open("t", partition).Handle
-				old.write(run(protocol.LevelDurable, handle, 1, frame))
-				_, refused := old.ack(handle)
-				return refused
-			}
-			require.ErrorContains(t, publish(wrong), "key_hash is murmur2")
-			require.Nil(t, publish(1-wrong))
-			require.ErrorContains(t, old.refused(old.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), "key_hash is murmur2")
-
-			p, err := n.Client(client.Routing(false)).NewProducer()
-			require.NoError(t, err)
-			_, err = p.Send(t.Context(), client.Message{Topic: "t", Key: key, Partition: client.Partition(wrong)})
-			require.NoError(t, err, "a current client may name any partition")
-			require.NoError(t, p.Close(t.Context()))
-		}
-	})
-}
-
 func TestHealthNamesTopicsThatSurviveNoLostNode(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		cluster := clustertest.Start(t)

@@ -182,7 +182,7 @@ func TestRevocationEndsLeasesThatOutliveTheirSubscription(t *testing.T) {
 		p.must(p.call(protocol.OpUnsubscribe, 0, 0, "", &protocol.Unsubscribe{Subscription: 1}))
 		require.Empty(t, p.settle(1, ack))
 
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &read))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, read)))
 		ack.Base++
 		p.refused(p.call(protocol.OpSettle, 0, 0, "", &protocol.Settle{Subscription: 1, Items: []protocol.SettleItem{ack}}))
 		require.EqualValues(t, 1, root.counts("t", "q").Acked)

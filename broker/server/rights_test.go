@@ -116,7 +116,6 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpJobResult:            {key: "t", args: &jobwire.ResultRead{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobWatch:             {key: "t", args: &jobwire.Watch{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobLookup:            {key: "t", args: &jobwire.Lookups{Queue: jobwire.Queue{Name: "g"}}},
-		protocol.OpJobStatus:            {key: "t", args: &jobwire.Lookup{Name: "g"}},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpSubscriptionActivity: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpSubscriptionHistory:  {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},
@@ -135,9 +134,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSchemaList: {args: &protocol.TopicList{}}, protocol.OpSchemaDelete: {key: "t"},
 		protocol.OpUserPut: {resource: cluster, key: "x", args: &access.UserPut{}}, protocol.OpUserList: {resource: cluster, args: &protocol.TopicList{}},
 		protocol.OpUserDelete: {resource: cluster, key: "x"}, protocol.OpTokenPut: {resource: cluster, key: "x", args: &access.TokenPut{ID: "x"}},
-		protocol.OpACLPut: {resource: cluster, args: &access.Rule{}}, protocol.OpACLList: {resource: cluster, args: &access.RuleList{}},
 		protocol.OpUserDefine: {resource: cluster, key: "x", args: &access.UserDefine{}}, protocol.OpScramPut: {resource: cluster, key: "x", args: &access.ScramPut{}},
-		protocol.OpScramList: {resource: cluster, args: &protocol.TopicList{}}, protocol.OpACLEdit: {resource: cluster, args: &access.RuleEdit{}},
+		protocol.OpScramList:  {resource: cluster, args: &protocol.TopicList{}},
 		protocol.OpRuleChange: {resource: cluster, args: &access.RuleChange{}}, protocol.OpRuleList: {resource: cluster, args: &access.RuleList{}},
 		protocol.OpRuleCheck: {resource: cluster, key: "x", args: &access.HostCheck{}},
 		protocol.OpConns:     {resource: cluster, args: &adminwire.ConnsList{}}, protocol.OpKill: {resource: cluster, args: &adminwire.Kill{ID: 1 << 40}}, protocol.OpDrain: {resource: cluster, args: &adminwire.Drain{}},
@@ -147,7 +145,6 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpClusterVerify: {resource: cluster, args: &adminwire.VerifyRequest{}},
 		protocol.OpClusterChange: {resource: cluster, args: &adminwire.Change{}},
 		protocol.OpClusterStatus: {resource: cluster, args: &adminwire.StatusRequest{}}, protocol.OpClusterTransfer: {resource: cluster, args: &adminwire.Transfer{}},
-		protocol.OpACLDelete: {resource: cluster, args: &access.Rule{}}, protocol.OpACLCheck: {resource: cluster, key: "x", args: &access.RuleCheck{}},
 	}
 }
 
@@ -305,9 +302,9 @@ func TestRightsToWriteAreRequiredForRuns(t *testing.T) {
 		require.Equal(t, protocol.Denied, refusal())
 		rule := on(access.ResourceTopic, "t", protocol.RightWrite, protocol.RightRead)
 		rule.Name = "app"
-		root.must(root.call(protocol.OpACLPut, 0, 0, "", &rule))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Replace, rule)))
 		require.Equal(t, protocol.OK, refusal(), "the open handle notices")
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &rule))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, rule)))
 		require.Equal(t, protocol.Denied, refusal())
 		require.Equal(t, uint64(1), p.openEnd(s, "t"))
 	})
@@ -329,7 +326,7 @@ func TestRightsRevocationEndsRunningOperations(t *testing.T) {
 		p.queueSubscribe(p.open("t", 0).Handle, 3, "q", 10)
 		rule := on(access.ResourceTopic, "t", protocol.RightRead)
 		rule.Name = "app"
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &rule)) // the client says nothing: nothing but this ends them
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, rule))) // the client says nothing: nothing but this ends them
 		ended := map[protocol.Opcode]protocol.Code{}
 		for range 2 {
 			h, _ := p.frame()
@@ -344,9 +341,9 @@ func TestRightsRevocationEndsRunningOperations(t *testing.T) {
 		group := on(access.ResourceGroup, "*", protocol.RightRead, protocol.RightCreate)
 		group.Name = "app"
 		again := rule
-		root.must(root.call(protocol.OpACLPut, 0, 0, "", &again))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Replace, again)))
 		p.queueSubscribe(p.open("t", 0).Handle, 4, "q", 0)
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &group))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, group)))
 		h, _ := p.frame()
 		require.Equal(t, protocol.Denied, h.Status(), "the right to the group counts, too")
 		require.Equal(t, protocol.Denied, p.refused(p.call(protocol.OpQueueSubscribe, 0, p.open("t", 0).Handle, "", &protocol.QueueSubscribe{Subscription: 5, Consumer: 1, Holder: "h",
@@ -379,7 +376,7 @@ func TestRightsRevocationEndsGroupMemberships(t *testing.T) {
 		p.must(h, b)
 		rule := on(access.ResourceGroup, "g", protocol.RightRead)
 		rule.Name = "app"
-		root.must(root.call(protocol.OpACLDelete, 0, 0, "", &rule))
+		root.must(root.call(protocol.OpRuleChange, 0, 0, "", changeOf(access.Delete, rule)))
 		p.send(protocol.OpGroupHeartbeat, 0, 0, 0, "g", &protocol.GroupHeartbeat{Member: 7})
 		seen := map[protocol.Opcode]protocol.Code{}
 		for len(seen) < 2 || seen[protocol.OpGroupJoin] == 0 {

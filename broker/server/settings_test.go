@@ -2,7 +2,6 @@ package server_test
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -22,82 +21,19 @@ func connectAnnouncing(t *testing.T, b *brokertest.Broker, features uint64) (p *
 	return p, reply.Features
 }
 
-func settingIDs(list []protocol.Setting) (ids []int) {
-	for _, s := range list {
-		ids = append(ids, int(s.ID))
-	}
-	return ids
-}
-
-func idRange(first, last int) (ids []int) {
-	for id := first; id <= last; id++ {
-		ids = append(ids, id)
-	}
-	return ids
-}
-
-func TestEachReleasedFeatureShowsItsSettings(t *testing.T) {
+func TestAClientWithoutFeaturesGetsEverySetting(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		c := b.Client()
-		_, err := c.CreateTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 7}, {ID: protocol.SettingConvertKafka, Value: 1}}, false)
+		spec := protocol.SubscriptionSpec{Name: "q", Match: "type=a", Settings: []protocol.Setting{{ID: protocol.SettingFair, Value: 1}}}
+		want, err := b.Client().CreateSubscription(t.Context(), "t", spec, false)
 		require.NoError(t, err)
-		queues := map[string][]int{"a": {268, 269, 270, 273, 274, 275, 276}, "b": {271, 272}} // latest excludes some of the others
-		for name, ids := range queues {
-			spec := protocol.SubscriptionSpec{Name: name, Match: "type=a"}
-			for _, id := range ids {
-				spec.Settings = append(spec.Settings, protocol.Setting{ID: protocol.SettingID(id), Value: 1})
-			}
-			_, err = c.CreateSubscription(t.Context(), "t", spec, false)
-			require.NoError(t, err)
-			require.NoError(t, c.PauseSubscription(t.Context(), "t", name))
-			queues[name] = append(ids, 0x8000)
-		}
 
-		announced := map[uint64][]int{
-			0:                               nil,
-			protocol.FeatureIDs:             {18},
-			protocol.FeaturePressure:        {0x8000},
-			protocol.FeatureRate:            {268},
-			protocol.FeatureJobControl:      idRange(269, 273),
-			protocol.FeatureBackoffFreesKey: {274},
-			protocol.FeatureInheritance:     {275, 276},
-			protocol.FeatureFilters:         nil,
-		}
-		var all uint64
-		var allIDs []int
-		for feature, ids := range announced {
-			all |= feature
-			allIDs = append(allIDs, ids...)
-		}
-		announced[all] = allIDs
-
-		for features, known := range announced {
-			p, _ := connectAnnouncing(t, b, features)
-			var topic protocol.TopicInfo
-			require.NoError(t, topic.Decode(p.must(p.call(protocol.OpTopicDescribe, 0, 0, "t", nil))))
-			want := idRange(1, 16)
-			if slices.Contains(known, 18) {
-				want = append(want, 18)
-			}
-			require.Equal(t, append(want, 19, 27, 29), settingIDs(topic.Settings), "changed ones are listed to all: %x", features)
-
-			var defaults settingrules.TopicLabelReply
-			require.NoError(t, defaults.Decode(p.must(p.call(protocol.OpTopicLabels, 0, 0, "t", nil))))
-			require.Subset(t, settingIDs(defaults.Defaults), []int{18, 19})
-
-			for name, has := range queues {
-				shown := slices.DeleteFunc(slices.Clone(has), func(id int) bool { return !slices.Contains(known, id) })
-				for op, later := range map[protocol.Opcode][]int{protocol.OpSubscriptionShow: shown, protocol.OpSubscriptionShowPartial: has} {
-					reply := p.must(p.call(op, 0, 0, "t", &protocol.SubscriptionName{Name: name}))
-					var queue protocol.SubscriptionInfo
-					require.NoError(t, queue.Decode(reply))
-					require.Equal(t, append(idRange(256, 267), later...), settingIDs(queue.Spec.Settings), "%s, %x", op, features)
-					require.Equal(t, features&protocol.FeatureFilters != 0, strings.Contains(string(reply), "t.dlq\x00type=a"))
-					require.Equal(t, reply, queue.AppendTo(nil), "nothing is tagged")
-				}
-			}
-		}
+		p, _ := connectAnnouncing(t, b, 0)
+		reply := p.must(p.call(protocol.OpSubscriptionShow, 0, 0, "t", &protocol.SubscriptionName{Name: "q"}))
+		var got protocol.SubscriptionInfo
+		require.NoError(t, got.Decode(reply))
+		require.Equal(t, want.Spec, got.Spec)
+		require.Contains(t, string(reply), "t.dlq\x00type=a", "the filter is not tagged")
 	})
 }
 

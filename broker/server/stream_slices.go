@@ -1,7 +1,6 @@
 package server
 
 import (
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -66,16 +65,4 @@ func (c *conn) queueSlice(s *subscription, section *storage.Section, start stora
 	c.server.counts.slices.Add(1)
 	c.queueRun(s, flags, watermark, slice)
 	return true, nil
-}
-
-// dropSlicesFlag removes protocol.SubscribeSlices from a request that is forwarded, if the leader may not know it.
-func (c *conn) dropSlicesFlag(r *request) {
-	if r.opcode != protocol.OpSubscribe || c.server.broker.Level() >= meta.LevelStreamSlices {
-		return
-	}
-	var m protocol.Subscribe
-	if m.Decode(r.args) == nil {
-		m.Flags &^= protocol.SubscribeSlices
-		copy(r.args, m.AppendTo(nil))
-	}
 }

@@ -75,13 +75,7 @@ var delayCancelCommand = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		free := fs.Bool("free-id", false, "let the message's ID be used again")
 		return func(ctx context.Context, c *cli.Call) error {
-			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
-				if *free {
-					return cl.CancelAndFreeID(ctx, t.Topic, t.Partition, t.Index)
-				}
-				return cl.CancelScheduled(ctx, t.Topic, t.Partition, t.Index)
-			}
-			return eachTicket(ctx, c, "delay cancel", queues.TicketChange{Done: "cancelled", FreeIDs: *free, One: one})
+			return eachTicket(ctx, c, "delay cancel", queues.TicketChange{Done: "cancelled", FreeIDs: *free})
 		}
 	},
 }
@@ -96,11 +90,8 @@ var delayNowCommand = cli.Command{
 	Examples: "millrace delay now emails/0#1 # without waiting for its due time",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
-			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
-				return cl.FireScheduled(ctx, t.Topic, t.Partition, t.Index)
-			}
 			past := time.Unix(0, 0)
-			return eachTicket(ctx, c, "delay now", queues.TicketChange{Done: "fired", Due: &past, One: one})
+			return eachTicket(ctx, c, "delay now", queues.TicketChange{Done: "fired", Due: &past})
 		}
 	},
 }
@@ -123,10 +114,7 @@ var delayMoveCommand = cli.Command{
 			if err != nil {
 				return cli.Usagef("delay move: --at: %w", err)
 			}
-			one := func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error) {
-				return cl.MoveScheduled(ctx, t.Topic, t.Partition, t.Index, due)
-			}
-			return eachTicket(ctx, c, "delay move", queues.TicketChange{Done: "moved", Due: &due, One: one})
+			return eachTicket(ctx, c, "delay move", queues.TicketChange{Done: "moved", Due: &due})
 		}
 	},
 }

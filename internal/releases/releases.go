@@ -12,9 +12,9 @@ import (
 // Level is a metadata level. Package meta says which features each one has.
 type Level uint32
 
-// BaseLevel is the level of release 0.9.0, the oldest that can share a cluster or a data directory with this build. Its
+// BaseLevel is the level of release 0.10.0, the oldest that can share a cluster or a data directory with this build. Its
 // features are used without a check, so a directory is raised to it before anything else is written.
-const BaseLevel Level = 8
+const BaseLevel Level = 9
 
 // Release is a published version.
 type Release struct {

@@ -13,5 +13,5 @@ func TestEachReleaseHasTheNextLevel(t *testing.T) {
 		require.Equal(t, r, At(r.Level))
 	}
 	require.Equal(t, Latest(), At(Latest().Level+1))
-	require.Equal(t, "0.9.0", Holdable()[0])
+	require.Equal(t, "0.10.0", Holdable()[0])
 }

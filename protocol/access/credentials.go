@@ -57,11 +57,3 @@ type ScramListReply struct {
 	More  bool        // another page follows
 	Items []ScramUser `wire:"max=MaxScramUsers"`
 }
-
-// RuleEdit adds Kafka's operations to a rule, or removes them, and keeps its others.
-//
-//wire:message label=ACL_EDIT
-type RuleEdit struct {
-	Remove bool
-	Rule   Rule // its rights have the bit kafka
-}

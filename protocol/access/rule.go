@@ -311,24 +311,9 @@ func (m *Rule) String() string {
 
 // RuleList requests a page of rules, in the broker's order.
 //
-//wire:message label=ACL_LIST
+//wire:message label=RULE_LIST
 type RuleList struct {
 	Skip uint32 // the number of rules to skip
-}
-
-// RuleListReply is one page of rules.
-//
-//wire:message label=ACL_LIST reply
-type RuleListReply struct {
-	More  bool   // another page follows
-	Items []Rule `wire:"max=maxRulesPage"`
-}
-
-// Page fills the reply with rules from skip on, as many as a page holds.
-func (m *RuleListReply) Page(all []Rule, skip uint32) {
-	rest := all[min(uint64(skip), uint64(len(all))):]
-	n := min(len(rest), maxRulesPage)
-	m.Items, m.More = rest[:n], n < len(rest)
 }
 
 // RuleCheck checks whether the user in the key has a right.
@@ -345,7 +330,7 @@ type RuleCheck struct {
 
 // RuleCheckReply is the decision and its reason.
 //
-//wire:message label=ACL_CHECK reply
+//wire:message label=RULE_CHECK reply
 type RuleCheckReply struct {
 	Allowed bool
 	Reason  string

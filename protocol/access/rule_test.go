@@ -92,20 +92,6 @@ func TestPagesFitAControlFrame(t *testing.T) {
 	var again UserListReply
 	require.NoError(t, again.Decode(users.AppendTo(nil)))
 	require.Equal(t, users, again)
-	var rules RuleListReply
-	rule := Rule{Name: name, Pattern: strings.Repeat("p", MaxPattern), Rights: AllRights}
-	list := make([]Rule, maxRulesPage+1)
-	for i := range list {
-		list[i] = rule
-	}
-	rules.Page(list, 0)
-	require.True(t, rules.More)
-	require.Less(t, len(rules.AppendTo(nil)), protocol.MaxControlFrame-protocol.HeaderSize)
-	rules.Page(list, maxRulesPage)
-	require.Len(t, rules.Items, 1)
-	require.False(t, rules.More)
-	rules.Page(list, 1<<31)
-	require.Empty(t, rules.Items)
 }
 
 func TestTokensAndChangesOfUsersAreChecked(t *testing.T) {

@@ -53,7 +53,7 @@ const (
 //
 //wire:message label=RULE_CHANGE
 type RuleChange struct {
-	Action Action     // 0 = add the rights, 1 = remove them, 2 = remove them as ACL_EDIT does, 3 = as ACL_PUT, 4 = as ACL_DELETE
+	Action Action     // 0 = add the rights, 1 = remove them, 2 = remove Kafka's operations and keep the others, 3 = replace the rule, 4 = delete it
 	Items  []HostRule `wire:"max=MaxBatch"`
 }
 

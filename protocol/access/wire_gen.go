@@ -146,28 +146,6 @@ func (m *ScramListReply) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *RuleEdit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleEdit) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("ACL_EDIT")
-}
-
-func (m *RuleEdit) appendTo(dst []byte) []byte {
-	dst = append(dst, bit.Of[uint8](m.Remove))
-	dst = m.Rule.appendTo(dst)
-	return dst
-}
-
-func (m *RuleEdit) decode(r *protocol.Fields) {
-	*m = RuleEdit{}
-	m.Remove = r.U8() != 0
-	m.Rule.decode(r)
-}
-
-// AppendTo appends the message to dst.
 func (m *Rule) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.
@@ -206,7 +184,7 @@ func (m *RuleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 func (m *RuleList) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	m.decode(&r)
-	return r.Done("ACL_LIST")
+	return r.Done("RULE_LIST")
 }
 
 func (m *RuleList) appendTo(dst []byte) []byte {
@@ -217,40 +195,6 @@ func (m *RuleList) appendTo(dst []byte) []byte {
 func (m *RuleList) decode(r *protocol.Fields) {
 	*m = RuleList{}
 	m.Skip = r.U32()
-}
-
-// AppendTo appends the message to dst.
-func (m *RuleListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleListReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("ACL_LIST reply")
-}
-
-func (m *RuleListReply) appendTo(dst []byte) []byte {
-	dst = append(dst, bit.Of[uint8](m.More))
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
-	for i := range m.Items {
-		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
-	}
-	return dst
-}
-
-func (m *RuleListReply) decode(r *protocol.Fields) {
-	*m = RuleListReply{}
-	m.More = r.U8() != 0
-	if n := r.Count(maxRulesPage, 10); n > cap(m.Items) {
-		m.Items = make([]Rule, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
-	for i := range m.Items {
-		itemI := &m.Items[i]
-		itemI.decode(r)
-	}
 }
 
 // AppendTo appends the message to dst.
@@ -284,7 +228,7 @@ func (m *RuleCheckReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 func (m *RuleCheckReply) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	m.decode(&r)
-	return r.Done("ACL_CHECK reply")
+	return r.Done("RULE_CHECK reply")
 }
 
 func (m *RuleCheckReply) appendTo(dst []byte) []byte {

@@ -445,14 +445,6 @@ var Messages = []MessageSpec{
 		{"subscription", "str", "", "", nil},
 		{"group", "str", "", "a consumer group that has owned the partition or has a position in it", nil},
 	}},
-	{"JobLookup", "names a job in a queue of the topic in the key, by the first of offset, ticket and id that it has", []MessageField{
-		{"partition", "u32", "", "", nil},
-		{"name", "str", "", "of the queue", nil},
-		{"offset", "u64", "", "2^64 − 1 = none", nil},
-		{"ticket", "u64", "", "0 = none", nil},
-		{"id", "str", "", "a message ID; with a ticket, it chooses among the messages of the batch", nil},
-		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
-	}},
 	{"JobStatus", "what has become of a job", []MessageField{
 		{"offset", "u64", "", "2^64 − 1 if it is delayed or cancelled", nil},
 		{"ticket", "u64", "", "0 unless it was found through its ticket", nil},
@@ -647,7 +639,7 @@ var Messages = []MessageSpec{
 		{"args", "str", "", "its payload; with that of TOPIC_CREATE or TOPIC_ALTER, the quotas on topics and partitions are checked too", nil},
 	}},
 	{"PreflightReply", "confirms that the caller has the rights", []MessageField{
-		{"level", "u32", "", "the lowest metadata level among the nodes: 8 for release 0.9.0", nil},
+		{"level", "u32", "", "the lowest metadata level among the nodes: 9 for release 0.10.0", nil},
 		{"topicRights", "u16", "", "the caller's rights on a topic with the key as its name, as in a Rule; with the bit kafka, also Kafka's operations", nil},
 		{"groupRights", "u16", "", "the same for a group", nil},
 		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},
@@ -1042,18 +1034,8 @@ var Messages = []MessageSpec{
 		{"pattern", "str", "", "matched against the topic or group name", nil},
 		{"rights", "u16", "rights", "", nil},
 	}},
-	{"RuleEdit", "adds Kafka's operations to a rule, or removes them, and keeps its others", []MessageField{
-		{"remove", "u8", "bool", "", nil},
-		{"rule", "rule", "", "its rights have the bit kafka", nil},
-	}},
 	{"RuleList", "requests a page of rules, in the broker's order", []MessageField{
 		{"skip", "u32", "", "the number of rules to skip", nil},
-	}},
-	{"RuleListReply", "one page of rules", []MessageField{
-		{"more", "u8", "bool", "another page follows", nil},
-		{"items", "list", "", "", []MessageField{
-			{"rule", "rule", "", "", nil},
-		}},
 	}},
 	{"RuleCheck", "checks whether the user in the key has a right", []MessageField{
 		{"right", "u8", "right", "", nil},
@@ -1359,7 +1341,7 @@ var Messages = []MessageSpec{
 		}},
 	}},
 	{"RuleChange", "changes several rules at once, or none of them", []MessageField{
-		{"action", "u8", "", "0 = add the rights, 1 = remove them, 2 = remove them as ACL_EDIT does, 3 = as ACL_PUT, 4 = as ACL_DELETE", nil},
+		{"action", "u8", "", "0 = add the rights, 1 = remove them, 2 = remove Kafka's operations and keep the others, 3 = replace the rule, 4 = delete it", nil},
 		{"items", "list", "", "", []MessageField{
 			{"host", "str", "", "an IP address or a CIDR range; empty = any", nil},
 			{"rule", "rule", "", "", nil},

@@ -76,8 +76,8 @@ func Destructive(op protocol.Opcode, flags uint16, args []byte) bool {
 // HarmfulIfLate reports whether a request that arrives late can remove data, or undo a newer change.
 func HarmfulIfLate(op protocol.Opcode, flags uint16, args []byte) bool {
 	switch op {
-	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
-		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpACLEdit, protocol.OpRuleChange,
+	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut,
+		protocol.OpUserDefine, protocol.OpScramPut, protocol.OpRuleChange,
 		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronDeclare, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel:
 		return true

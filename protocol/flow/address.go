@@ -12,18 +12,13 @@ import (
 // sequence number, which no client can set without a producer ID. That tells them from redriven jobs, and leaves the ticket
 // of a delayed step free for its SCHEDULE record.
 
-// Recipient is the only queue that gets a frame.
-type Recipient struct {
-	Generation uint32
-	Hidden     bool // stream readers skip the frame; this needs metadata level 9
-}
+// Recipient is the generation of the only queue that gets a frame. Stream readers skip such a frame.
+type Recipient uint32
 
 // Mark writes the recipient into a frame's ticket.
 func (r Recipient) Mark(p *protocol.Prelude) {
-	p.RedriveTo(r.Generation)
-	if r.Hidden {
-		p.HideFromReaders()
-	}
+	p.RedriveTo(uint32(r))
+	p.HideFromReaders()
 }
 
 // Ticket returns the ticket that Mark writes.
@@ -47,7 +42,7 @@ func Address(frames []byte, to Recipient, chain bool) []byte {
 			marked = protocol.AppendFired(marked, f, to.Ticket())
 		}
 		if chain {
-			setSequence(marked[start:], to.Generation)
+			setSequence(marked[start:], uint32(to))
 		}
 	}
 	return marked

@@ -36,7 +36,7 @@ func TestDelayedAndImmediateStepsReachAnotherNodeTogether(t *testing.T) {
 		sent := txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: frames}}}
 		return new(txn.Delivery).Decode(sent.AppendTo(nil))
 	}
-	frames := Address(b.Shares()[0].Frames, Recipient{Generation: 7}, true)
+	frames := Address(b.Shares()[0].Frames, Recipient(7), true)
 	require.NoError(t, relay(frames))
 	require.Error(t, relay(frames[:len(frames)-1]))
 }

@@ -3,8 +3,6 @@ package jobwire
 import "github.com/millrace-mq/millrace/protocol"
 
 // Lookup names a job in a queue of the topic in the key, by the first of offset, ticket and id that it has.
-//
-//wire:message name=JobLookup,label=JOB_STATUS
 type Lookup struct {
 	Partition uint32
 	Name      string // of the queue
@@ -16,7 +14,7 @@ type Lookup struct {
 
 // Status is what has become of a job.
 //
-//wire:message name=JobStatus,label=JOB_STATUS reply
+//wire:message name=JobStatus,label=job status
 type Status struct {
 	Offset   uint64                // 2^64 − 1 if it is delayed or cancelled
 	Ticket   uint64                // 0 unless it was found through its ticket

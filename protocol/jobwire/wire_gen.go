@@ -646,43 +646,13 @@ func (m *Readers) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Lookup) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Lookup) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_STATUS")
-}
-
-func (m *Lookup) appendTo(dst []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
-	dst = protocol.AppendStr(dst, m.Name)
-	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
-	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
-	dst = protocol.AppendStr(dst, m.ID)
-	dst = binary.BigEndian.AppendUint64(dst, m.TopicID)
-	return dst
-}
-
-func (m *Lookup) decode(r *protocol.Fields) {
-	*m = Lookup{}
-	m.Partition = r.U32()
-	m.Name = r.Str()
-	m.Offset = r.U64()
-	m.Ticket = r.U64()
-	m.ID = r.Str()
-	m.TopicID = r.U64()
-}
-
-// AppendTo appends the message to dst.
 func (m *Status) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.
 func (m *Status) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	m.decode(&r)
-	return r.Done("JOB_STATUS reply")
+	return r.Done("job status")
 }
 
 func (m *Status) appendTo(dst []byte) []byte {

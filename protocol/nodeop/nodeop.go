@@ -53,7 +53,7 @@ const (
 	Tokens   protocol.Opcode = 0xF0 // a clusterapi.TokenRequest
 	Suspects protocol.Opcode = 0xF1 // a clusterapi.SuspectQuery
 
-	// Between the partitions of a queue, from meta.LevelSharedInFlight on.
+	// Between the partitions of a queue.
 	Slots     protocol.Opcode = 0xF2 // a clusterapi.SlotQuery
 	SlotFreed protocol.Opcode = 0xF3 // a clusterapi.QueuePlace
 

@@ -32,7 +32,7 @@ type (
 	Repeat  uint8 // whether it may be sent again after an unknown outcome
 )
 
-// Level is the meta.Level that every node needs before the request is served. It is 0 if release 0.9.0 serves the
+// Level is the meta.Level that every node needs before the request is served. It is 0 if release 0.10.0 serves the
 // request, or if its handler copes with older nodes.
 type Level uint32
 

@@ -35,7 +35,7 @@ type PreflightLevel uint32
 //
 //wire:message name=PreflightReply,label=PREFLIGHT reply
 type PreflightReply struct {
-	Level PreflightLevel // the lowest metadata level among the nodes: 8 for release 0.9.0
+	Level PreflightLevel // the lowest metadata level among the nodes: 9 for release 0.10.0
 
 	TopicRights   access.Rights // the caller's rights on a topic with the key as its name, as in a Rule; with the bit kafka, also Kafka's operations
 	GroupRights   access.Rights // the same for a group

@@ -23,16 +23,13 @@ type Row struct {
 	Flag     string // on the command line, if the name is taken there; optional
 	Risk     Risk   // which changes can do harm; optional
 
-	// Tagged says that only clients with FeatureTagged are shown the setting. Every new setting needs it.
-	Tagged bool
-
 	// AsNamed says that the setting is stored if, and only if, a user has named it. Its absence then stands for a default
 	// that depends on the queue, and a named value means the same to every release.
 	AsNamed bool
 
-	// A new setting needs neither of these.
-	Always  bool   // it is stored and listed even at its default; others are not, so that older releases can read the rest
-	Feature uint64 // the bit in HELLO by which a client from before FeatureTagged says that it knows the setting
+	// Always says that the setting is stored and listed even at its default. A new setting must not be, so that the last
+	// release can read the others.
+	Always bool
 }
 
 // Initial returns the value that a new topic or queue gets if nobody chooses one.
@@ -103,37 +100,3 @@ func Of[ID ~uint16](id ID) *Row { return byID[uint16(id)] }
 // are left out at their default, so that an older release, which does not know them, can still read the list as long as
 // nobody uses them.
 func (r *Row) Omitted(value uint64) bool { return !r.Always && !r.AsNamed && value == r.Default }
-
-// The bits of HELLO by which released clients say which settings they know. Package protocol has the same values.
-const (
-	featureIDs             = 1 << 9
-	featurePressure        = 1 << 12
-	featureRate            = 1 << 27
-	featureJobControl      = 1 << 36
-	featureBackoffFreesKey = 1 << 57
-	featureInheritance     = 1 << 59
-)
-
-// FeatureTagged is protocol.FeatureTaggedFields.
-const FeatureTagged = 1 << 61
-
-// ReleasedFeatures has the bits of all settings that are not Tagged, and that of pauses.
-const ReleasedFeatures = featureIDs | featurePressure | featureRate | featureJobControl | featureBackoffFreesKey | featureInheritance
-
-// Shown reports whether the broker includes a setting when it describes a topic or a queue to a client with these
-// features. Older clients refuse to send back a setting that they do not know, so they are shown only those whose
-// feature bit they have announced. A client with FeatureTagged handles any setting. The exception is an older topic
-// setting that differs from its default, which released brokers have always shown to every client.
-func Shown[ID ~uint16](features uint64, id ID, value uint64) bool {
-	row := Of(id)
-	switch {
-	case features&FeatureTagged != 0:
-		return true
-	case row == nil, row.Tagged:
-		return false
-	case features&row.Feature == row.Feature:
-		return true
-	}
-	changedInTopic := row.ID < firstOfQueues && value != row.Default // releases list these to every client
-	return changedInTopic
-}

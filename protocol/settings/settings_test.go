@@ -15,12 +15,13 @@ import (
 
 func rows() []Row { return slices.Concat(Topic[:], Queue[:]) }
 
-func TestNewSettingsAreTagged(t *testing.T) {
+// The last release could not read a topic or queue that has a setting which it does not know.
+func TestNewSettingsAreStoredOnlyWhenUsed(t *testing.T) {
 	for _, row := range Topic {
-		require.Equal(t, row.ID > uint16(protocol.SettingConvertKafka), row.Tagged, row.Name)
+		require.False(t, row.Always && row.ID > uint16(protocol.SettingConvertKafka), row.Name)
 	}
 	for _, row := range Queue {
-		require.Equal(t, row.ID > uint16(protocol.SettingInheritPriority), row.Tagged, row.Name)
+		require.False(t, row.Always && row.ID > uint16(protocol.SettingInheritPriority), row.Name)
 	}
 }
 
@@ -29,10 +30,6 @@ func TestRowsAreConsistent(t *testing.T) {
 		require.NotZero(t, row.Kind, row.Name)
 		if choices := row.Choices(); choices != nil {
 			require.Len(t, choices, int(row.Max-row.Min+1), row.Name)
-		}
-		if row.Tagged {
-			require.False(t, row.Always, "older releases could not read anything with %s", row.Name)
-			require.Zero(t, row.Feature, row.Name)
 		}
 	}
 }
@@ -54,18 +51,6 @@ func requireWords[Enum ~uint8](t *testing.T, id protocol.SettingID) {
 	row := Of(id)
 	for i, word := range row.Words {
 		require.Equal(t, word, fmt.Sprint(Enum(row.Min)+Enum(i)))
-	}
-}
-
-func TestOnlyClientsWithTaggedFieldsAreShownNewSettings(t *testing.T) {
-	row := Of(protocol.SettingConvertKafka)
-	released := *row
-	t.Cleanup(func() { *row = released })
-	row.Tagged, row.Feature = true, 0
-
-	for _, id := range []uint16{row.ID, 200, 999} {
-		require.False(t, Shown(^protocol.FeatureTaggedFields, id, 1), id)
-		require.True(t, Shown(protocol.FeatureTaggedFields, id, 1), id)
 	}
 }
 

@@ -20,7 +20,7 @@ var fixedOrder = strings.Fields(`
 	Unsubscribe Stats GroupOffsets GroupHeld GroupAssigned GroupJoin GroupPush GroupHeartbeat GroupReleased
 	GroupSubscribe Commit Committed CommittedReply Seek SeekReply GroupSummary GroupListReply GroupDescribe GroupInfo
 	GroupDeleted OwnerRecord SubscriptionSpec QueueSubscribe PoolSubscribe PoolStatus QueueSubscribeReply Grant Settle
-	SettleReply Peek PeekReply OtherReaders OtherReadersReply JobLookup JobStatus JobLookups JobFindings JobFind
+	SettleReply Peek PeekReply OtherReaders OtherReadersReply JobStatus JobLookups JobFindings JobFind
 	JobPosition JobParts JobPartsPage JobFlows JobFlowsPage JobResultRead JobResultPage JobWatch JobChanges
 	MessageSelection MessageReport SubscriptionPurge LabelChange RecordTimes RecordTimesPage Preflight PreflightReply
 	Bind BindReply LabelsReply SubscriptionName Backlog QueueCounts SubscriptionInfo SubscriptionList
@@ -30,7 +30,7 @@ var fixedOrder = strings.Fields(`
 	ProducerClose ProducerRecord CancelRecord FilterRecord TrimRecord CronSpec CronInfo CronPutReply CronList
 	CronListReply CronPause CronDelete CronRecord CronFireRecord SchemaPut SchemaGet SchemaInfo SchemaPutReply
 	SchemaListReply Auth AuthReply UserPut ScramPut UserDefine ScramListReply UserInfo UserListReply TokenPut Rule
-	RuleEdit RuleList RuleListReply RuleCheck RuleCheckReply ConnsList Conn ConnsReply Kill Drain DrainReply Config Key
+	RuleList RuleCheck RuleCheckReply ConnsList Conn ConnsReply Kill Drain DrainReply Config Key
 	ConfigReply LogLevel LogLevelReply LogLines LogLinesReply ClusterStatus ClusterStatusReply JSONReply
 	ClusterTransfer ClusterChange ClusterChangeReply ClusterBackup ClusterBackupReply BackupRead BackupReadReply
 	RestoreBegin RestoreID RestoreStep RestoreStatus ClusterVerify ClusterVerifyReply RoutesReply TransactPart Health

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// The newest formats that the releases 0.8.0 and 0.9.0 read.
-const newestOf080, newestOf090 = 7, 8
+// The newest formats that the releases 0.9.0 and 0.10.0 read.
+const newestOf090, newestOf0100 = 8, 9
 
 func openAtLevel(disk vfs.FS, level uint32) (*storage.Store, error) {
 	return storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1 }, Level: level})
@@ -50,23 +50,23 @@ func requireNode(t *testing.T, disk vfs.FS, fixtureName string) {
 }
 
 func TestEveryOlderFormatIsRaisedInBothCopies(t *testing.T) {
-	for _, name := range []string{"NODE-4", "NODE-5", "NODE-6", "NODE-7"} {
+	for _, name := range []string{"NODE-4", "NODE-5", "NODE-6", "NODE-7", "NODE-8"} {
 		disk := diskWith(t, name)
 		want, err := nodefile.Read(disk)
 		require.NoError(t, err)
-		want.Level = 8
+		want.Level = 9
 
 		require.NoError(t, nodefile.Raise(disk))
 		got, err := nodefile.Read(disk)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
-		require.False(t, admits(disk, newestOf080), name)
-		require.True(t, admits(disk, newestOf090), name)
+		require.False(t, admits(disk, newestOf090), name)
+		require.True(t, admits(disk, newestOf0100), name)
 	}
 }
 
 func TestRaiseWritesNothingWhereItIsNotNeeded(t *testing.T) {
-	for _, disk := range []vfs.FS{vfs.NewMem(), diskWith(t, "NODE-2"), diskWith(t, "NODE-8"), diskWith(t, "NODE-9")} {
+	for _, disk := range []vfs.FS{vfs.NewMem(), diskWith(t, "NODE-2"), diskWith(t, "NODE-9"), diskWith(t, "NODE-10")} {
 		var ops vfs.Counter
 		require.NoError(t, nodefile.Raise(vfs.Fault(disk, ops.Decide)))
 		require.Zero(t, ops.N(vfs.OpCreate))
@@ -74,25 +74,25 @@ func TestRaiseWritesNothingWhereItIsNotNeeded(t *testing.T) {
 }
 
 func TestRaiseFromThePreviousCopyRecordsNoCleanStop(t *testing.T) {
-	disk := diskWith(t, "NODE-7")
+	disk := diskWith(t, "NODE-8")
 	require.NoError(t, disk.Remove(nodefile.Name))
 	require.NoError(t, sealed.WriteFile(disk, nodefile.Name, []byte("damaged")))
 	require.NoError(t, nodefile.Raise(disk))
-	store, err := openAtLevel(disk, 8)
+	store, err := openAtLevel(disk, 9)
 	require.NoError(t, err)
 	require.False(t, store.WasClean())
 	require.NoError(t, store.Close())
 }
 
-func TestOnlyLevel9KeepsRelease090Out(t *testing.T) {
-	disk := diskWith(t, "NODE-7")
+func TestOnlyLevel10KeepsRelease0100Out(t *testing.T) {
+	disk := diskWith(t, "NODE-8")
 	for _, step := range []struct {
 		level uint32
 		want  string
-	}{{8, "NODE-8"}, {9, "NODE-9"}, {8, "NODE-9"}} { // a hold, the upgrade, and a hold that comes too late
+	}{{9, "NODE-9"}, {10, "NODE-10"}, {9, "NODE-10"}} { // a hold, the upgrade, and a hold that comes too late
 		store, err := openAtLevel(disk, step.level)
 		require.NoError(t, err)
-		require.Equal(t, step.want == "NODE-8", admits(disk, newestOf090))
+		require.Equal(t, step.want == "NODE-9", admits(disk, newestOf0100))
 		require.NoError(t, store.Close())
 		requireNode(t, disk, step.want)
 	}
@@ -105,28 +105,28 @@ func TestAFullDiskRefusesOnlyAStartThatMustRaise(t *testing.T) {
 		}
 		return nil
 	}
-	disk := diskWith(t, "NODE-7")
-	_, err := openAtLevel(vfs.Fault(disk, full), 9)
+	disk := diskWith(t, "NODE-8")
+	_, err := openAtLevel(vfs.Fault(disk, full), 10)
 	require.ErrorContains(t, err, "free some space")
-	requireNode(t, disk, "NODE-7")
+	requireNode(t, disk, "NODE-8")
 
 	openAndClose(t, disk)
-	store, err := openAtLevel(vfs.Fault(disk, full), 9)
+	store, err := openAtLevel(vfs.Fault(disk, full), 10)
 	require.NoError(t, err)
 	_ = store.Close() // the disk is full
-	requireNode(t, disk, "NODE-8")
+	requireNode(t, disk, "NODE-9")
 }
 
 func TestAPowerCutLeavesNothingNewWhereAnOlderReleaseCanStart(t *testing.T) {
-	want, err := nodefile.Read(diskWith(t, "NODE-7"))
+	want, err := nodefile.Read(diskWith(t, "NODE-8"))
 	require.NoError(t, err)
 	for step, done := 1, false; !done; step++ {
-		disk := diskWith(t, "NODE-7")
-		store, err := openAtLevel(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut"))), 9)
+		disk := diskWith(t, "NODE-8")
+		store, err := openAtLevel(vfs.Fault(disk, vfs.FailFrom(step, errors.New("power cut"))), 10)
 		done = err == nil
 		for seed := range uint64(16) {
 			image := disk.Crash(rand.New(rand.NewPCG(seed, 1)))
-			if admits(image, newestOf080) {
+			if admits(image, newestOf090) {
 				require.False(t, done)
 				entries, err := image.ReadDir(".")
 				require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestAPowerCutLeavesNothingNewWhereAnOlderReleaseCanStart(t *testing.T) {
 				}
 			}
 			require.NoError(t, nodefile.Raise(image))
-			require.False(t, admits(image, newestOf080))
+			require.False(t, admits(image, newestOf090))
 			node, err := nodefile.Read(image)
 			require.NoError(t, err)
 			require.Equal(t, want.ID, node.ID)

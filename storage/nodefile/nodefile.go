@@ -1,7 +1,7 @@
 // Package nodefile defines NODE, the sealed file that identifies a data directory.
 //
-// All formats have the same body. The number only keeps out the releases that would misread the directory: format 8
-// those before 0.9.0, and format 9 also that one. Formats 1 to 7 are read, but not written.
+// All formats have the same body. The number only keeps out the releases that would misread the directory: format 9
+// those before 0.10.0, and format 10 also that one. Formats 1 to 8 are read, but not written.
 package nodefile
 
 import (
@@ -19,11 +19,11 @@ import (
 const (
 	Name    = "NODE"
 	Kind    = "node"
-	Version = 9
+	Version = 10
 )
 
 // baseVersion is the format of a directory at releases.BaseLevel.
-const baseVersion = 8
+const baseVersion = 9
 
 // Node is the content of NODE.
 type Node struct {

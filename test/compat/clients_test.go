@@ -121,22 +121,7 @@ exec "$NODE" test/client.test.js`,
 }
 
 // outdatedTests are the tests of the released clients that expect a default which the changelog replaces.
-var outdatedTests = []string{
-	// A read skips a redriven copy.
-	"test_redriven_job_names_its_copy",
-
-	// The setting retain is on.
-	"test_a_declaration_warns_of_what_stays",
-	"a declaration warns of what stays",
-
-	// A filter with another system's wildcard is refused.
-	"test_a_handler_sees_the_header_that_the_filter_has_read",
-	"test_a_new_filter_warns_of_the_backlog_and_can_be_applied_to_it",
-	"a new filter is applied to the backlog, and a handler sees the header that it has read",
-
-	// It compares a whole result, which has the further field waiting.
-	"rewindQueue previews and replays",
-}
+var outdatedTests = []string{}
 
 // skipOutdatedTests disables those tests in the checked-out clients.
 func skipOutdatedTests(t *testing.T, dir string) {

@@ -73,14 +73,16 @@ type formats struct {
 	backup  int
 }
 
-// restoredFormat is that of NODE in a directory restored from a backup of release 0.9.0 or an earlier one.
-const restoredFormat = 8
+// restoredFormat is that of NODE in a directory restored from a backup of release 0.10.0 or an earlier one.
+const restoredFormat = 9
 
 // formatsOf returns zeros for a release before 0.6.0, which wrote the oldest formats that the features in use allowed.
 func formatsOf(r Release) formats {
 	switch {
+	case r.Since("0.10.0"):
+		return formats{node: 9, cluster: 7, backup: 8}
 	case r.Since("0.9.0"):
-		return formats{node: 8, cluster: 6, backup: 7}
+		return formats090
 	case r.Since("0.8.0"):
 		return formats080
 	case r.Since("0.7.0"):

@@ -11,25 +11,30 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
-// Release 0.9.0 wrote these fixtures before its upgrade was complete, so they have the formats of an earlier release.
+// A release wrote these fixtures before its upgrade was complete, so they have the formats of an earlier release.
 // The tests of standaloneFixtures, clusterFixtures and backupFixtures open them.
 var (
 	formats080 = formats{node: 7, cluster: 5, backup: 6}
+	formats090 = formats{node: 8, cluster: 6, backup: 7}
 
 	heldBrokers = []fixture{
-		unfinishedUpgrade("held-0.3.0-killed", 4, formats{}),
-		unfinishedUpgrade("held-0.8.0-killed", formats080.node, formats080),
+		unfinishedUpgrade("0.9.0/held-0.3.0-killed", 4, formats{}),
+		unfinishedUpgrade("0.9.0/held-0.8.0-killed", formats080.node, formats080),
+		unfinishedUpgrade("0.10.0/held-0.9.0-killed", formats090.node, formats090),
 	}
 	heldClusters = []fixture{
-		unfinishedUpgrade("held-0.3.0-cluster", 4, formats{}),
-		unfinishedUpgrade("held-0.8.0-cluster", 4, formats080),
-		unfinishedUpgrade("member-old", 4, formats080),
-		unfinishedUpgrade("member-down", 4, formats080),
+		unfinishedUpgrade("0.9.0/held-0.3.0-cluster", 4, formats{}),
+		unfinishedUpgrade("0.9.0/held-0.8.0-cluster", 4, formats080),
+		unfinishedUpgrade("0.9.0/member-old", 4, formats080),
+		unfinishedUpgrade("0.9.0/member-down", 4, formats080),
+		unfinishedUpgrade("0.10.0/held-0.9.0-cluster", 4, formats090),
+		unfinishedUpgrade("0.10.0/member-old", 4, formats090),
+		unfinishedUpgrade("0.10.0/member-down", 4, formats090),
 	}
 )
 
 func unfinishedUpgrade(name string, nodeFormat int, ofRelease formats) fixture {
-	return fixture{name: "0.9.0/" + name, format: nodeFormat, killed: true, features: true, since030: true, formats: ofRelease}
+	return fixture{name: name, format: nodeFormat, killed: true, features: true, since030: true, formats: ofRelease}
 }
 
 func TestClustersThatWereLeftInAnUpgradeCompleteIt(t *testing.T) {
@@ -55,16 +60,21 @@ func TestClustersThatWereLeftInAnUpgradeCompleteIt(t *testing.T) {
 }
 
 func TestUnfinishedWorkOfAHeldUpgradeContinues(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		r := releasesSince("0.9.0")[0]
-		dir := unpack(t, r.Version+"/held-0.8.0-unfinished")
-		afterStop(t, dir)
-		requireUnfinishedFiles(t, r, filepath.Join(dir, "data"), formats080.node)
-		b := openFixture(t, dir)
-		for _, round := range storedRounds {
-			unfinished{t, r, b.Client(admin), round}.finish()
-			requireTeller(t, b.Client, round)
-		}
-		require.Empty(t, b.Broker.Health().Findings)
-	})
+	since080 := releasesSince("0.8.0")
+	for i, r := range since080[1:] {
+		heldAt := since080[i]
+		t.Run(r.Version, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				dir := unpack(t, r.Version+"/held-"+heldAt.Version+"-unfinished")
+				afterStop(t, dir)
+				requireUnfinishedFiles(t, r, filepath.Join(dir, "data"), formatsOf(heldAt).node)
+				b := openFixture(t, dir)
+				for _, round := range storedRounds {
+					unfinished{t, r, b.Client(admin), round}.finish()
+					requireTeller(t, b.Client, round)
+				}
+				require.Empty(t, b.Broker.Health().Findings)
+			})
+		})
+	}
 }

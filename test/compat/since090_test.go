@@ -57,8 +57,8 @@ func workOffBacklog(t *testing.T, c *client.Client) {
 	require.NoError(t, p.Close(t.Context()))
 }
 
-// eachCopy runs a test on the standalone broker, the member and the backup in an archive of each release since 0.9.0.
-func eachCopy(t *testing.T, archive string, test func(*testing.T, *client.Client)) {
+// eachCopy runs a test on the standalone broker, the member and the backup in an archive of each release since a version.
+func eachCopy(t *testing.T, since, archive string, test func(*testing.T, *client.Client)) {
 	for name, open := range map[string]func(t *testing.T, dir string) *client.Client{
 		"broker": func(t *testing.T, dir string) *client.Client {
 			return testenv.Start(t, brokertest.Options{Dir: filepath.Join(dir, "data")}).Client()
@@ -74,14 +74,14 @@ func eachCopy(t *testing.T, archive string, test func(*testing.T, *client.Client
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachArchive(t, "0.9.0", archive, func(t *testing.T, dir string) { test(t, open(t, dir)) })
+			eachArchive(t, since, archive, func(t *testing.T, dir string) { test(t, open(t, dir)) })
 		})
 	}
 }
 
-func TestBacklogOfTheReleaseOpensWhole(t *testing.T) { eachCopy(t, "backlog", workOffBacklog) }
+func TestBacklogOfTheReleaseOpensWhole(t *testing.T) { eachCopy(t, "0.9.0", "backlog", workOffBacklog) }
 
-// The release would have removed the jobs after 7 days, and the dead letters after 14.
+// Release 0.9.0 would have removed the jobs after 7 days, and the dead letters after 14.
 func TestBacklogOfTheReleaseOutlastsItsRetention(t *testing.T) {
 	eachArchive(t, "0.9.0", "backlog", func(t *testing.T, dir string) {
 		b := testenv.Start(t, brokertest.Options{Dir: filepath.Join(dir, "data")})
@@ -94,7 +94,7 @@ func TestBacklogOfTheReleaseOutlastsItsRetention(t *testing.T) {
 }
 
 func TestRewindsThatTheReleaseWithdrewStayWithdrawn(t *testing.T) {
-	eachCopy(t, "withdrawn", func(t *testing.T, c *client.Client) {
+	eachCopy(t, "0.9.0", "withdrawn", func(t *testing.T, c *client.Client) {
 		for _, round := range storedRounds {
 			require.Equal(t, []string{"new#1"}, workOn(t, c, "views-"+round, "q", 2))
 		}

@@ -23,13 +23,13 @@ import (
 
 // gatedCommands store what the newest release cannot read, so they must be refused until the upgrade is complete. They
 // may use the topic held, which has a message and the queue workers.
-var gatedCommands = []string{"queues set held workers key_rate=2/s"}
+var gatedCommands = []string{}
 
 // ungatedCommands must work during a hold, and store only what the release can read.
 var ungatedCommands = []string{
 	"produce gone one two",
 	"subs create gone workers --from start",
-	"queues set gone workers retain=no --yes",
+	"queues set gone workers retain=no key_rate=2/s --yes",
 	"consume gone -g former -n 1",
 	"groups seek former gone --to end --yes",
 	"groups rm former --yes",

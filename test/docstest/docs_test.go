@@ -239,7 +239,7 @@ func TestOldReleasesAreOnOnePage(t *testing.T) {
 		"docs/operations/upgrade.md",
 		"docs/operations/benchmarks.md", // the builds that were measured
 	}
-	release := regexp.MustCompile(`\s0\.[1-9]\.0\b`)
+	release := regexp.MustCompile(`\s0\.[1-9][0-9]?\.0\b`)
 	for name, text := range documents(t) {
 		dir := filepath.Dir(name)
 		covered := dir == "docs/reference" || dir == "docs/operations"

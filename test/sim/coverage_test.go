@@ -29,11 +29,6 @@ var unused = map[string]string{
 	"operation GROUP_DEAD_LETTER": "it stores its letter as a queue does; integration tests send it to clusters",
 	"operation GROUP_RESUME":      "it is routed like GROUP_DEAD_LETTER; integration tests send it to clusters",
 	"operation SCRAM_LIST":        "only the gateway sends it; it is routed like USER_LIST",
-	"operation ACL_LIST":          "only released clients send it; it is routed like RULE_LIST",
-	"operation ACL_PUT":           "only released clients send it; it shares its handler with RULE_CHANGE",
-	"operation ACL_DELETE":        "only released clients send it; it shares its handler with RULE_CHANGE",
-	"operation ACL_CHECK":         "only released clients send it; it is RULE_CHECK without an address",
-	"operation ACL_EDIT":          "only released gateways send it; it is committed like RULE_CHANGE",
 
 	"operation SCHEDULE_CANCEL_MANY": "it is routed and committed like SCHEDULE_CANCEL",
 	"operation SCHEDULE_MOVE_MANY":   "it is routed and committed like SCHEDULE_MOVE",

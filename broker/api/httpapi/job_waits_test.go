@@ -171,22 +171,18 @@ func TestWaitsOutlastTheirLeaders(t *testing.T) {
 }
 
 func TestALeaderThatIsCutOffReportsNoStatus(t *testing.T) {
-	for op, request := range map[protocol.Opcode]interface{ AppendTo([]byte) []byte }{
-		protocol.OpJobStatus: &jobwire.Lookup{Name: "q"},
-		protocol.OpJobLookup: &jobwire.Lookups{Queue: jobwire.Queue{Name: "q"}, Jobs: []jobwire.Selector{{}}},
-	} {
-		runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
-			on[0].ok(postBatch, `{"value":1,"partition":0}`)
-			on[0].ok("POST" + q + "/receive")
-			cl := c.Nodes[0].Client()
-			require.NoError(t, raw.Of(cl).Ask(t.Context(), op, "t", request, nil))
-			c.Nodes[0].Isolate() // it cannot know whether another leader has taken the job's ack
-			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-			defer cancel()
-			require.Error(t, raw.Of(cl).Ask(ctx, op, "t", request, nil))
-			c.Heal()
-		})
-	}
+	request := &jobwire.Lookups{Queue: jobwire.Queue{Name: "q"}, Jobs: []jobwire.Selector{{}}}
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		on[0].ok(postBatch, `{"value":1,"partition":0}`)
+		on[0].ok("POST" + q + "/receive")
+		cl := c.Nodes[0].Client()
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpJobLookup, "t", request, nil))
+		c.Nodes[0].Isolate() // it cannot know whether another leader has taken the job's ack
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		require.Error(t, raw.Of(cl).Ask(ctx, protocol.OpJobLookup, "t", request, nil))
+		c.Heal()
+	})
 }
 
 func TestAWatcherThatFallsBehindIsToldSo(t *testing.T) {

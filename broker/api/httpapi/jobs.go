@@ -11,21 +11,21 @@ func jobRoutes() []*route {
 		rule     = " Leased and settled messages are left alone, so repeating the request loses and duplicates nothing."
 	)
 	return tagged("queues",
-		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobStatus),
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobLookup),
 			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
 		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
 			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
 				"A worker's next extension fails with LEASE_LOST. A delayed job also needs the rights write and describe, and is refused if the topic has another queue or a group; cancelDelayed cancels it for all. Like getJob, it needs the right read.", cancelJob),
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/parts", "listParts", onTopic(protocol.OpJobParts),
 			"List the parts of a batch, with their states and results\nName its callback as for getJob, or the job that returned it. A page ends after about 4 MiB of results.", withSession(listParts)),
-		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/flow", "getFlow", onTopic(protocol.OpJobStatus),
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/flow", "getFlow", onTopic(protocol.OpJobLookup),
 			"Show the steps of a flow from one job on\nName the job as for getJob.", withSession(getFlow)),
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/flows", "listFlows", onTopic(protocol.OpJobFlows),
 			"List the flows that have unfinished steps in a queue\nEach page reads the queue's backlog. It also needs the right describe.", withPartial(listFlows)),
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/finished", "listFinishedJobs", onQueue(protocol.OpPeek, protocol.RightRead),
 			"List finished jobs with their results\nThe partitions share the limit. A page ends after 100,000 messages, 64 MiB or 2 s, so it can be empty and still have next. "+
 				"While a long backlog is being worked off, the newest jobs may be missing. It also needs the right describe.", withPartial(listFinishedJobs)),
-		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobStatus),
+		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobLookup),
 			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob, but id is always a message ID.",
 			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),
 		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),

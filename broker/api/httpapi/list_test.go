@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -111,7 +110,7 @@ func TestListsShowAndCountOnlyWhatTheCallerMayDescribe(t *testing.T) {
 			root.ok("POST /v1/topics/"+name+"/queues", `{"name":"q","dead_letter":"-"}`)
 		}
 		rule := access.Rule{Subject: access.SubjectUser, Name: "viewer", Deny: true, Rights: access.RightsOf(protocol.RightDescribe), Match: access.MatchExact, Pattern: "hidden1"}
-		require.NoError(t, raw.Of(s.admin).Ask(context.Background(), protocol.OpACLPut, "", &rule, nil))
+		require.NoError(t, s.admin.PutRule(context.Background(), rule))
 		viewer.ok("GET /v1/topics?limit=4").has("total", "4").has("topics.*.name", "a1 a2 b z1").has("next", "")
 		viewer.ok("GET /v1/topics?contains=1").has("total", "2").has("topics.*.name", "a1 z1")
 		require.Equal(t, []string{"a1", "a2", "b", "z1"}, viewer.pages("GET /v1/queues?limit=1", "queues.*.topic"))

@@ -9,8 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -130,24 +128,6 @@ func TestCountsSayWhatHappened(t *testing.T) {
 			a.ok("GET"+q).has("counts.accepted", "3").has("partitions.0.end", "3") // gateways rely on their equality
 			a.ok("GET /v1/queues?activity=true").has("queues.0.counts.purged", "1").
 				has("queues.0.activity.purged", "1")
-			a.broker.Restart(true)
-			a = serve(t, a.broker)
-		}
-	})
-}
-
-func TestCountsThatAHeldUpgradeCannotSaveAreNotReported(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		held := brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.9.0" }}
-		a := serve(t, testenv.Start(t, held))
-		a.topic("t", 1)
-		a.createQueue("t", "q", "")
-		require.NoError(t, begin(t, a.broker.Client(), "aborted", 0).Abort(t.Context()))
-		a.ok(postMessages, "purged")
-		a.ok("POST" + q + "/purge")
-		for range 2 {
-			a.ok("GET"+q).has("counts.acked", "1").has("counts.filtered", "0").has("counts.expired", "1")
-			require.Zero(t, a.activity().Purged)
 			a.broker.Restart(true)
 			a = serve(t, a.broker)
 		}

@@ -12,9 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/cluster"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/cluster/peer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -94,19 +91,14 @@ func TestPagesOfLargeBatchesKeepTheirOrderAndBounds(t *testing.T) {
 	}
 }
 
-func TestPagesFromAnotherNodeAreSlicedUnlessAnUpgradeIsHeld(t *testing.T) {
-	for hold, sliced := range map[meta.Level]bool{0: true, meta.LevelStreamSlices - 1: false} {
-		options := clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
-			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
-		}}
-		runClusterWith(t, options, func(t *testing.T, c *clustertest.Cluster, on []*api) {
-			want := on[0].publishPadded("?partition=0", 0, 1500)
-			values, _ := on[1].readAll(getMessages + "?limit=200")
-			require.Equal(t, want, values)
-			hasSliced := func(s protocol.Stat) bool { return s.Name == "slices" && s.Value > 0 }
-			require.Equal(t, sliced, slices.ContainsFunc(c.Nodes[0].Server.Stats(), hasSliced))
-		})
-	}
+func TestPagesFromAnotherNodeAreSliced(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		want := on[0].publishPadded("?partition=0", 0, 1500)
+		values, _ := on[1].readAll(getMessages + "?limit=200")
+		require.Equal(t, want, values)
+		hasSliced := func(s protocol.Stat) bool { return s.Name == "slices" && s.Value > 0 }
+		require.True(t, slices.ContainsFunc(c.Nodes[0].Server.Stats(), hasSliced))
+	})
 }
 
 func TestEveryPartitionGetsItsTurnBesideABacklog(t *testing.T) {

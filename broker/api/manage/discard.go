@@ -3,7 +3,6 @@ package manage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -79,13 +78,7 @@ func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 	d.Uncounted = max(0, len(described.Partitions)-len(info.Partitions))
 	query := settingrules.QueueContentQuery{Name: queue, Batches: true}
 	contents, errs := askContents(ctx, cl, topic, query, info.Partitions)
-	err = cmp.Or(errs...)
-	if awaitsUpgrade := errors.Is(err, protocol.Unsupported); awaitsUpgrade {
-		d.Uncounted = len(described.Partitions)
-		contents = make([]settingrules.QueueContent, 1)
-		contents[0], err = contentWithoutBatches(ctx, cl, topic, queue)
-	}
-	if err != nil {
+	if err := cmp.Or(errs...); err != nil {
 		return d, sum, err
 	}
 	for _, c := range contents {
@@ -100,21 +93,6 @@ func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 	}
 	d.Held, d.Consumers = sum.Held, info.Consumers
 	return d, sum, nil
-}
-
-// contentWithoutBatches returns the content of all partitions of a queue, with requests that every release answers.
-// Held and unexamined messages can become ready at any time, so they are requested first, and none is missed.
-func contentWithoutBatches(ctx context.Context, cl *client.Client, topic, queue string,
-) (settingrules.QueueContent, error) {
-	var explained activity.Queue
-	name := protocol.SubscriptionName{Name: queue}
-	if err := raw.Of(cl).Ask(ctx, protocol.OpSubscriptionActivity, topic, &name, &explained); err != nil {
-		return settingrules.QueueContent{}, err
-	}
-	info, err := cl.DescribeSubscription(ctx, topic, queue)
-	counts, held := info.Counts, explained.Held()
-	return settingrules.QueueContent{Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
-		Unexamined: explained.Unexamined, Held: held.Messages, HeldMillis: uint64(held.Age.Milliseconds())}, err
 }
 
 // askContents sends the query to each of the partitions, and returns the answer or the error of each.

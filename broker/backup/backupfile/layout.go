@@ -20,8 +20,8 @@ import (
 // Archive format versions. All have the same layout. The number only keeps out the releases that would misread the data.
 const (
 	accessFormat = 3 // the first that may have an ACCESS file
-	BaseFormat   = 7 // data of meta.BaseLevel; lower formats are read, but not written
-	Level9Format = 8
+	BaseFormat   = 8 // data of meta.BaseLevel; lower formats are read, but not written
+	NewestFormat = 9 // data above that level
 )
 
 // The archive's metadata entries.
@@ -60,7 +60,7 @@ func (h *Head) SetLevel(level meta.Level) {
 	h.Level = max(level, meta.BaseLevel)
 	h.Format = BaseFormat
 	if level > meta.BaseLevel {
-		h.Format = Level9Format
+		h.Format = NewestFormat
 	}
 }
 

@@ -140,8 +140,8 @@ func (a *reader) begin() error {
 	if err := json.Unmarshal(text, &a.got.Head); err != nil {
 		return refuse("%s: %w", HeadName, err)
 	}
-	if v := a.got.Head.Format; v > Level9Format {
-		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, Level9Format)
+	if v := a.got.Head.Format; v > NewestFormat {
+		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, NewestFormat)
 	} else if v < 1 {
 		return refuse("format %d", v)
 	}

@@ -139,7 +139,7 @@ func (b *sendBudget) grant() {
 
 // reserve asks the other node for permission to send at least size more bytes, unless a request is in progress. That
 // node answers when its copy rate allows, and the bytes are then added to the balance. They are added after a failed
-// call too, since a node that is down receives nothing and an old release has no limit. If the other node's rate is
+// call too, since a node that is down receives nothing. If the other node's rate is
 // adaptive, the request also reports congestion. The caller holds mu.
 func (b *sendBudget) reserve(size int64) {
 	if b.reserving {

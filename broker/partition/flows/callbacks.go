@@ -132,7 +132,7 @@ func (q *Queue) appendCallbacks(complete []*batches.Batch) error {
 // in the log. If that message is removed or damaged for good, the batch ends without a callback, and the frame is nil.
 func (q *Queue) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
 	if b.Stage == batches.Running {
-		return flow.AppendCallback(nil, b.Callback, recipient(q.log, q.generation), b.Layout)
+		return flow.AppendCallback(nil, b.Callback, flow.Recipient(q.generation), b.Layout)
 	}
 	frames := q.log.Storage.FrameReader()
 	defer frames.Close()
@@ -150,7 +150,7 @@ func (q *Queue) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
 	if lane != protocol.LaneNormal {
 		again.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
 	}
-	recipient(q.log, q.generation).Mark(&again.Prelude)
+	flow.Recipient(q.generation).Mark(&again.Prelude)
 	if err := again.Add(r.Key, r.Value, r.Headers); err != nil {
 		return nil, err
 	}

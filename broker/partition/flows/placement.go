@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/broker/partition/partlog"
@@ -157,18 +156,13 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 	return txn.CheckLimits(m)
 }
 
-// recipient returns the address of the steps and callbacks of the queue with that generation.
-func recipient(log *partlog.Log, generation uint32) flow.Recipient {
-	return flow.Recipient{Generation: generation, Hidden: log.Allows(meta.LevelHiddenFromReaders)}
-}
-
 // addressSteps marks the steps in the job's own topic with the job's queue. Every queue of a topic normally gets every
 // message, but a step must run only in the queue of its flow.
 func (s *stepSource) addressSteps(m *txn.Request) {
 	for i := range m.Shares {
 		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
 			members := s.inBatch && share.Target == s.log.AsTarget()
-			share.Frames = flow.Address(share.Frames, recipient(s.log, s.generation), !members)
+			share.Frames = flow.Address(share.Frames, flow.Recipient(s.generation), !members)
 		}
 	}
 }

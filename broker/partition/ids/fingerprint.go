@@ -36,9 +36,8 @@ func describesAttempt(name []byte) bool {
 // probeOf hashes a message's ID, which is its first header, with its content, so that a repeat can be told from another
 // message with the same ID. The content is its key, its value and its other headers in any order, except attemptHeaders.
 //
-// Below meta.LevelHeadersInIDs, the table gets the hash without headers, and such entries stay until they expire. So the
-// probe has both forms, and withHeaders selects the one to enter.
-func probeOf(r *protocol.Record, withHeaders bool) idtable.Probe {
+// Checkpoints of 0.9.0 and earlier have the hash without headers, so the probe also matches that form.
+func probeOf(r *protocol.Record) idtable.Probe {
 	_, id, headers, _ := r.Headers.Next()
 	var sum uint64
 	for name, value, rest, ok := headers.Next(); ok; name, value, rest, ok = rest.Next() {
@@ -47,8 +46,5 @@ func probeOf(r *protocol.Record, withHeaders bool) idtable.Probe {
 		}
 	}
 	plain := idtable.FingerprintOf(id, r.Key, r.Value)
-	if withHeaders {
-		return idtable.ProbeOf(plain.WithHeaders(sum), plain)
-	}
-	return idtable.ProbeOf(plain, plain.WithHeaders(sum))
+	return idtable.ProbeOf(plain.WithHeaders(sum), plain)
 }

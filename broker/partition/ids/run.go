@@ -52,7 +52,7 @@ const keptIDRecords = 1 << 16
 var idRuns = sync.Pool{New: func() any { return new(Run) }}
 
 // hash computes the fingerprint of each message in a run, and collects them in r.records.
-func (r *Run) hash(run []byte, withHeaders bool) {
+func (r *Run) hash(run []byte) {
 	r.fewestPartitions, r.mostPartitions, r.Searched = 0, 0, 0
 	for len(run) > 0 {
 		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
@@ -65,7 +65,7 @@ func (r *Run) hash(run []byte, withHeaders bool) {
 		}
 		it := protocol.Records(f)
 		for first := true; it.Next(); first = false {
-			r.records = append(r.records, offered{probe: probeOf(&it.Record, withHeaders), first: first, routed: routed})
+			r.records = append(r.records, offered{probe: probeOf(&it.Record), first: first, routed: routed})
 		}
 	}
 }
@@ -181,11 +181,11 @@ func (r *Run) Release() {
 }
 
 // Read computes the fingerprints of a run's IDs, before any lock is taken. It refuses a redrive.
-func (r *Run) Read(run *protocol.Run, in *env.Scope, shared *Shared) error {
+func (r *Run) Read(run *protocol.Run) error {
 	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
 	}
-	r.hash(run.Bytes, shared.comparesHeaders(in))
+	r.hash(run.Bytes)
 	return nil
 }
 

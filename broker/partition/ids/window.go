@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
@@ -33,24 +32,14 @@ const IDMemory = 35
 
 // Shared is the part of a Window that is used without the lock.
 type Shared struct {
-	Size    atomic.Int64 // follows Table.Len
-	headers atomic.Bool  // meta.LevelHeadersInIDs has been reached
-	claims  claims
+	Size   atomic.Int64 // follows Table.Len
+	claims claims
 
 	// ConfirmedGrowth is the topic's GrownAt once the leadership was confirmed after Settled. The table then has every ID
 	// that another partition can ask for.
 	ConfirmedGrowth atomic.Int64
 	// CaughtUp is set once this leader has tried to learn how many partitions the topic has.
 	CaughtUp atomic.Bool
-}
-
-// comparesHeaders reports whether new IDs are remembered with the headers of their messages. The level never falls, and
-// finding it takes a lock of the cluster, so the answer is kept.
-func (s *Shared) comparesHeaders(in *env.Scope) bool {
-	if !s.headers.Load() && in.Allows(meta.LevelHeadersInIDs) {
-		s.headers.Store(true)
-	}
-	return s.headers.Load()
 }
 
 // New returns an empty Window that keeps shared up to date.
@@ -212,19 +201,18 @@ func (m *Window) Replay(f protocol.Frame) bool {
 		return false
 	}
 	put, at := m.recaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
-	withHeaders := m.shared.comparesHeaders(m.Scope)
 	for it := protocol.Records(messages); it.Next(); {
 		position := idtable.Position(it.Record.Offset)
 		if delayed {
 			position = idtable.Ticket | idtable.Position(f.Index())
 		}
-		put(probeOf(&it.Record, withHeaders).Fingerprint, position, at)
+		put(probeOf(&it.Record).Fingerprint, position, at)
 	}
 	return true
 }
 
-// CheckRerouting refuses if the partition holds IDs that are younger than window. It is for a change after which their
-// repeats would go to another partition and be stored again: a new key_hash, or more partitions during an upgrade.
+// CheckRerouting refuses if the partition holds IDs that are younger than window. It is for a change of key_hash, after
+// which their repeats would go to another partition and be stored again.
 func (m *Window) CheckRerouting(window time.Duration) error {
 	if m.Table.Len() == 0 {
 		return nil
@@ -234,7 +222,7 @@ func (m *Window) CheckRerouting(window time.Duration) error {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot change key_hash, or gain partitions during an upgrade, while it remembers message IDs, "+
+		Detail: fmt.Sprintf("topic %s cannot change key_hash while it remembers message IDs, "+
 			"because their repeats would go to other partitions", m.Topic.Name()),
 		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
 			left.Truncate(time.Second)+time.Second)}

@@ -23,8 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Status serves JOB_STATUS, the request for the status of a single job. It is LookUp for one job, with that job's
-// failure turned into the error.
+// Status is LookUp for one job, with that job's failure turned into the error.
 //
 // Errors: protocol.UnknownJob; those of LookUp.
 func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status, error) {

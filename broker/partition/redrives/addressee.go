@@ -5,7 +5,6 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -13,10 +12,8 @@ import (
 
 // Topic is what the marks of redriven frames are checked against.
 type Topic struct {
-	Name         string
-	Compacts     bool
-	Queues       iter.Seq2[uint32, string] // generations and names
-	RequireLevel func(meta.Level) error
+	Name   string
+	Queues iter.Seq2[uint32, string] // generations and names
 }
 
 // Admit checks the frames of a publish that are redriven to a particular queue. It refuses them if the topic has no
@@ -42,35 +39,24 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 		return nil
 	}
 	if mark == protocol.MarkOnlyGroup { // it is stored as it is; only its partition can check the group
-		return t.RequireLevel(meta.LevelGroupLetters)
+		return nil
 	}
 	addressee, numbered := prelude.RedrivenTo()
 	for generation, name := range t.Queues {
 		isAddressee := numbered && generation == addressee || prelude.Names(name)
-		switch {
-		case !isAddressee:
-		case mark == protocol.MarkAllAndName:
-			return nil
-		default:
-			return t.markOnlyFor(f, generation)
+		if !isAddressee {
+			continue
 		}
+		if mark != protocol.MarkAllAndName {
+			f.SetTicket(flow.Recipient(generation).Ticket())
+		}
+		return nil
 	}
 	missing := "with the name that the redriven message is meant for"
 	if numbered {
 		missing = fmt.Sprintf("of generation %d", addressee)
 	}
 	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %s", t.Name, missing)}
-}
-
-// markOnlyFor gives a frame the mark with which it is stored for one queue. Until the upgrade is complete, readers take
-// the copy for an event. In a compacted topic it would then replace its key's value, so it is refused.
-func (t Topic) markOnlyFor(f protocol.Frame, generation uint32) error {
-	notUpgraded := t.RequireLevel(meta.LevelHiddenFromReaders)
-	if notUpgraded != nil && t.Compacts {
-		return notUpgraded
-	}
-	f.SetTicket(flow.Recipient{Generation: generation, Hidden: notUpgraded == nil}.Ticket())
-	return nil
 }
 
 // GroupTickets returns the distinct tickets of the verified frames that are redriven to groups.

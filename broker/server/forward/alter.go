@@ -11,8 +11,9 @@ import (
 // reroutingTimeout bounds the wait for the leaders' answers about keys and message IDs.
 const reroutingTimeout = 2 * Patience
 
-// AlterGrowsWithIDs in the flags of a TOPIC_ALTER between nodes passes on the sender's Options.GrowsWithIDs.
-const AlterGrowsWithIDs uint16 = 1
+// alterGrowsWithIDs is in the flags of every TOPIC_ALTER between nodes. Without it, a node of 0.10.0 refuses to add
+// partitions to a topic that remembers message IDs.
+const alterGrowsWithIDs uint16 = 1
 
 // topicAlter executes TOPIC_ALTER.
 func (q *request) topicAlter() (Result, error) {
@@ -64,10 +65,7 @@ func (q *request) checkAlter() error {
 func (q request) checkRerouting(t Topic, dependsOnKeys bool) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
-	q.ctx, q.Flags = ctx, 0
-	if q.options.GrowsWithIDs != nil && q.options.GrowsWithIDs() {
-		q.Flags = AlterGrowsWithIDs
-	}
+	q.ctx, q.Flags = ctx, alterGrowsWithIDs
 	err := Policy(q.cluster).Retry(ctx, leadercall.ReadOnly, func() error {
 		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
 			_, err := q.ask(node, t, led, q.Args)

@@ -22,8 +22,6 @@ type Options struct {
 	Topic func(name string) (Topic, error)
 	// DependsOnKeys reports whether a topic, after the changes, needs all messages of a key in one partition. It may be nil.
 	DependsOnKeys func(topic string, changes protocol.TopicSettings) bool
-	// GrowsWithIDs reports whether this node can add partitions to a topic that remembers message IDs. It may be nil.
-	GrowsWithIDs func() bool
 	// Serve takes a link from this node to itself.
 	Serve func(nc net.Conn)
 	// Buffers is the budget that forwarded bytes count against.

@@ -18,7 +18,7 @@ type Origin struct {
 	Leaves   bool           `json:"leaves,omitempty"` // it hangs up by itself after a GOAWAY
 
 	Decompresses bool `json:"decompresses,omitempty"`   // it announced protocol.FeatureCompress
-	ObeysKeyHash bool `json:"obeys_key_hash,omitempty"` // it announced protocol.FeatureKeyHash
+	ObeysKeyHash bool `json:"obeys_key_hash,omitempty"` // always set, or a node of 0.10.0 would check the partitions of keys
 	ReadsLZ4     bool `json:"reads_lz4,omitempty"`      // it announced protocol.FeatureLZ4
 	ReadsKafka   bool `json:"reads_kafka,omitempty"`    // it announced protocol.FeatureKafka
 

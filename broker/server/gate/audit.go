@@ -27,16 +27,6 @@ func Audited(op protocol.Opcode, flags uint16, operates bool) (kind guard.AuditK
 // Subject returns a request's target for the audit log, from its key or its arguments.
 func Subject(op protocol.Opcode, key, args []byte) string {
 	switch op {
-	case protocol.OpACLPut, protocol.OpACLDelete:
-		var m access.Rule
-		if m.Decode(args) == nil {
-			return m.String()
-		}
-	case protocol.OpACLEdit:
-		var m access.RuleEdit
-		if m.Decode(args) == nil {
-			return m.Rule.String()
-		}
 	case protocol.OpScramPut:
 		var m access.ScramPut
 		if m.Decode(args) == nil {

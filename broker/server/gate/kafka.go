@@ -12,9 +12,9 @@ import (
 func (g *Gate) allowedAsOperation(r *Request, on access.Resource, name string) bool {
 	var needed access.Rights
 	switch r.Opcode {
-	case protocol.OpACLList, protocol.OpRuleList, protocol.OpScramList:
+	case protocol.OpRuleList, protocol.OpScramList:
 		needed = access.ListAccess
-	case protocol.OpACLEdit, protocol.OpScramPut:
+	case protocol.OpScramPut:
 		needed = access.ACLAlter
 	case protocol.OpRuleChange:
 		if !changesOnlyACLs(r.Args) {

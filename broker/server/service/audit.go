@@ -189,7 +189,6 @@ func action(r Request) string {
 	var pause cronwire.Pause
 	var token access.TokenPut
 	var keys access.ScramPut
-	var edit access.RuleEdit
 	switch {
 	case removesSchedule(r):
 		return protocol.OpCronDelete.String()
@@ -201,10 +200,6 @@ func action(r Request) string {
 		return protocol.OpUserPut.String()
 	case r.Opcode == protocol.OpScramPut && keys.Decode(r.Args) == nil && keys.Salt == "":
 		return "SCRAM_DELETE"
-	case r.Opcode == protocol.OpACLEdit && edit.Decode(r.Args) == nil && edit.Remove:
-		return "ACL_REMOVE"
-	case r.Opcode == protocol.OpACLEdit:
-		return "ACL_ADD"
 	case r.Opcode == protocol.OpCronPause && pause.Decode(r.Args) == nil && !pause.Paused:
 		return "CRON_RESUME"
 	case r.Opcode == protocol.OpTokenPut && token.Decode(r.Args) == nil && token.Hash == "":

@@ -28,19 +28,6 @@ func (c *call) jobPartition(q jobwire.Queue) (*partition.Core, uint64, error) {
 	return p.Core, t.ID(), nil
 }
 
-var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {
-	p, topicID, err := c.jobPartition(jobwire.Queue{Partition: m.Partition, Name: m.Name, TopicID: m.TopicID})
-	if err != nil {
-		return nil, err
-	}
-	status, err := p.Jobs().Status(c.ctx, m)
-	if err != nil {
-		return nil, Interrupted(c.ctx, err)
-	}
-	status.TopicID = topicID
-	return &status, nil
-})
-
 var _ = serve(protocol.OpJobLookup, func(c *call, m *jobwire.Lookups) (Reply, error) {
 	p, topicID, err := c.jobPartition(m.Queue)
 	if err != nil {

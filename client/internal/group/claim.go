@@ -79,7 +79,6 @@ type claim struct {
 
 	failure *failure // guarded by the member's mu; nil = no record holds it up
 	view    logView  // guarded by the member's mu; of the last inquiry
-	askedAt int64    // guarded by the member's mu; when that was concluded
 
 	// guarded by the member's mu; see Input
 	inTransaction bool   // an open transaction has consumed records

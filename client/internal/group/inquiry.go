@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -19,17 +18,15 @@ import (
 // only as their redriven copies? Only a claim's owner adds letters, so the answer holds until the claim moves again.
 
 const (
-	maxInquiries     = 16               // a member's unanswered GROUP_RESUME requests
-	maxLoggedLetters = 20               // offsets in the log line of one inquiry
-	upgradePause     = 30 * time.Second // between inquiries that the broker refuses until its upgrade is complete
+	maxInquiries     = 16 // a member's unanswered GROUP_RESUME requests
+	maxLoggedLetters = 20 // offsets in the log line of one inquiry
 )
 
 // logView identifies the log of which the broker has spoken. A restore can repeat an epoch that a crash has used, but
 // it ends every connection. The zero value stands for a test double, which is never asked.
 type logView struct {
-	conn    *wire.Conn
-	epoch   uint32
-	refused bool // the broker cannot be asked yet, so the epoch is unknown
+	conn  *wire.Conn
+	epoch uint32
 }
 
 // inquiry asks about one stored offset. It has its own goroutine, so that a partition without a leader delays no other.
@@ -50,20 +47,7 @@ type inquiry struct {
 func (m *Member) needsInquiry(c *claim, offset uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return c.unplaced || offset != c.stored || c.trouble.letterInDoubt || c.view.refused
-}
-
-// repeatRefusedInquiries makes the loop ask again for the claims that began during an upgrade. Until the broker has
-// answered, it keeps no record by which it would notice a loss.
-func (m *Member) repeatRefusedInquiries(now int64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, c := range m.order {
-		if c.view.refused && !c.loadDue && now-c.askedAt >= int64(upgradePause) {
-			c.loadDue = true
-			concurrent.Wake(m.available)
-		}
-	}
+	return c.unplaced || offset != c.stored || c.trouble.letterInDoubt
 }
 
 // inquire runs q, and wakes the loop.
@@ -107,8 +91,8 @@ func (m *Member) askToResume(topic string, msg *protocol.GroupResume) (protocol.
 	backoff := m.peer.NewBackoff()
 	for giveUpAt := m.now() + int64(letterPatience); ; {
 		conn, payload, err := m.request(ctx, protocol.OpGroupResume, topic, msg.AppendTo(nil))
-		if errors.Is(err, protocol.Unsupported) { // such a broker stores no letters of groups either
-			return reply, logView{conn: conn, refused: conn != nil}, nil
+		if errors.Is(err, errTestDouble) {
+			return reply, logView{}, nil
 		}
 		if err == nil {
 			err = reply.Decode(payload)
@@ -143,7 +127,6 @@ func (m *Member) conclude(c *claim) (offset uint64, err error) {
 	// Reading begins again if what was read ahead may be of another log, or if its first record has a letter after all.
 	c.unplaced = c.unplaced || c.view != q.view || c.trouble.letterInDoubt && letterArrived
 	c.view, c.letters, c.trouble.letterInDoubt = q.view, q.letters, false
-	c.askedAt = m.now()
 	return q.offset, nil
 }
 
@@ -160,7 +143,7 @@ func (q *inquiry) describeLoss(key string) string {
 // leaveUnknownLog ends a new subscription to another log than that of the claim's last inquiry, and makes the loop load
 // the offset again. It reports whether it did. The caller holds mu.
 func (m *Member) leaveUnknownLog(c *claim, conn *wire.Conn, epoch uint32) bool {
-	sameLog := c.view.conn == conn && (c.view.refused || c.view.epoch == epoch)
+	sameLog := c.view.conn == conn && c.view.epoch == epoch
 	if c.view.conn == nil || sameLog {
 		return false
 	}

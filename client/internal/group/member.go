@@ -440,7 +440,6 @@ func (m *Member) step() (due int64) {
 	heartbeatDue := now >= m.heartbeatAt
 	if heartbeatDue {
 		m.sendHeartbeat(now)
-		m.repeatRefusedInquiries(now)
 	}
 	m.reportFailures(now, heartbeatDue)
 	// Check the heartbeats: the broker may have answered none for a whole session, or refused one.

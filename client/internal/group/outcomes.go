@@ -97,7 +97,7 @@ func (m *Member) reportFailures(now int64, repeat bool) {
 	if !changed && len(msg.Items) == 0 {
 		return
 	}
-	// The list only informs operators, so a refusal changes nothing. A broker before 0.10.0 does not know the request.
+	// The list only informs operators, so a refusal changes nothing.
 	m.conn.Start(&wire.Call{Then: func(*wire.Call) {}}, protocol.OpGroupFailing, 0, m.cfg.Group, msg.AppendTo(nil))
 }
 
@@ -136,9 +136,6 @@ func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, 
 	for {
 		// The broker copies the record from its log, so the request has only its address.
 		_, _, err := m.request(ctx, protocol.OpGroupDeadLetter, c.topic, msg.AppendTo(nil))
-		if errors.Is(err, protocol.Unsupported) {
-			return fmt.Errorf("every broker must have finished the upgrade to 0.10.0: %w", err)
-		}
 		if errors.Is(err, context.DeadlineExceeded) {
 			return fmt.Errorf("no answer in time, as when the dead-letter partition has no leader: %w", err)
 		}
@@ -155,6 +152,8 @@ func (m *Member) letterFailed(c *claim, offset uint64) bool {
 	return c.failure != nil && c.failure.offset == offset && c.failure.kind == protocol.FailingLetter
 }
 
+var errTestDouble = errors.New("a test double is not sent this request")
+
 // request makes one attempt on the member's connection, and returns that with the response. A test double keeps no
 // letters and loses no records, so it is not sent GROUP_RESUME.
 func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, args []byte) (*wire.Conn, []byte, error) {
@@ -165,7 +164,7 @@ func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, ar
 		return nil, nil, wire.ErrDisconnected
 	}
 	if testDouble := conn.Hello.NodeID == 0; testDouble && op == protocol.OpGroupResume {
-		return nil, nil, protocol.Unsupported
+		return nil, nil, errTestDouble
 	}
 	payload, _, err := conn.Start(wire.NewCall(), op, 0, key, args).Wait(ctx)
 	return conn, payload, err

@@ -47,16 +47,9 @@ func (r *reader) learnSettings(ctx context.Context) error {
 	if r.cfg.Accept == nil || r.described {
 		return nil
 	}
-	describe := func(flags uint16) ([]byte, error) {
-		k := wire.NewCall()
-		k.Flags = flags
-		payload, _, err := r.conn.Start(k, protocol.OpTopicDescribe, 0, r.cfg.Topic, nil).Wait(ctx)
-		return payload, err
-	}
-	payload, err := describe(protocol.DescribeIdentity | protocol.DescribeCleanup)
-	if errors.Is(err, protocol.Unsupported) { // an older broker tells only a user who may describe the topic
-		payload, err = describe(0)
-	}
+	call := wire.NewCall()
+	call.Flags = protocol.DescribeIdentity | protocol.DescribeCleanup
+	payload, _, err := r.conn.Start(call, protocol.OpTopicDescribe, 0, r.cfg.Topic, nil).Wait(ctx)
 	if err != nil {
 		return err
 	}

@@ -11,13 +11,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/match"
-	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/settings"
 )
@@ -106,9 +104,6 @@ func (p *plan) planQueue(ctx context.Context, q *queue) error {
 	if err != nil {
 		return err
 	}
-	if err := p.checkLevel(ctx, q); err != nil {
-		return err
-	}
 	if state.info == nil {
 		return p.planNewQueue(ctx, q, state)
 	}
@@ -173,23 +168,6 @@ func (p *plan) checkQueue(q *queue, formerFilter string, refusal error) {
 		blamed = keyMatch
 	}
 	p.conflict(q.section, blamed, refusal)
-}
-
-// checkLevel records a conflict if the queue has a setting that the broker refuses until an upgrade is complete.
-func (p *plan) checkLevel(ctx context.Context, q *queue) error {
-	if q.spec.Settings.Get(protocol.SettingKeyRate) == 0 {
-		return nil
-	}
-	var reply rpc.PreflightReply
-	if err := raw.Of(p.client).Ask(ctx, protocol.OpPreflight, "", &rpc.Preflight{}, &reply); err != nil {
-		return err
-	}
-	if meta.Level(reply.Level) < meta.LevelKeyRate {
-		name := protocol.SettingKeyRate.Spec().Name
-		obstacle := cmp.Or(reply.Obstacle, "upgrade all nodes first") // an older release gives no reason
-		p.conflict(q.section, name, fmt.Errorf("%s is not available yet: %s", name, obstacle))
-	}
-	return nil
 }
 
 // checkStart records a conflict if a new queue starts at an offset that one of the partitions lacks.

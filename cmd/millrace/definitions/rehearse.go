@@ -1,7 +1,6 @@
 package definitions
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -20,8 +19,6 @@ type request struct {
 	key   string
 	adds  rpc.Growth
 	reads bool // it also needs the right read on the topic
-
-	preflightArgs string // optional; replaces Args for a broker that lacks REHEARSE
 }
 
 // requestOf describes a request. Its args are needed only if they decide whether it is refused.
@@ -35,8 +32,6 @@ type rehearsal struct {
 	asked   map[request]bool
 	total   rpc.Growth
 	inTopic map[string]rpc.Growth
-
-	onlyPreflight bool // the broker lacks REHEARSE, and can judge only each request by itself
 }
 
 // rehearse records as conflicts the refusals that the steps would get for the caller's rights or the broker's limits.
@@ -65,8 +60,8 @@ func (r *rehearsal) check(ctx context.Context, requests []request) error {
 			continue
 		}
 		r.asked[next] = true
-		reply, err := r.ask(ctx, next, m)
-		if err != nil {
+		var reply rpc.PreflightReply
+		if err := raw.Of(r.client).Ask(ctx, protocol.OpRehearse, next.key, m, &reply); err != nil {
 			return err
 		}
 		if next.reads && !reply.TopicRights.Has(protocol.RightRead) {
@@ -74,18 +69,6 @@ func (r *rehearsal) check(ctx context.Context, requests []request) error {
 		}
 	}
 	return nil
-}
-
-func (r *rehearsal) ask(ctx context.Context, next request, m *rpc.Rehearsal) (reply rpc.PreflightReply, err error) {
-	if !r.onlyPreflight {
-		err = raw.Of(r.client).Ask(ctx, protocol.OpRehearse, next.key, m, &reply)
-		r.onlyPreflight = errors.Is(err, protocol.Unsupported)
-	}
-	if r.onlyPreflight {
-		next.Args = cmp.Or(next.preflightArgs, next.Args)
-		err = raw.Of(r.client).Ask(ctx, protocol.OpPreflight, next.key, &next.Preflight, &reply)
-	}
-	return reply, err
 }
 
 // rehearseAccess makes the steps in a copy of the broker's table of users and rules, with the broker's own code.

@@ -195,14 +195,7 @@ func (p *plan) alterTopic(t *topic, state *topicState, list protocol.TopicSettin
 // alteration describes the request that changes some of the topic's settings.
 func (t *topicState) alteration(list protocol.TopicSettings) request {
 	partitions, grows := list.Get(protocol.SettingPartitions)
-	_, setsHash := list.Get(protocol.SettingKeyHash)
-	// The PREFLIGHT of release 0.9.0 completes the list with the broker's defaults, so it gets the topic's settings.
-	whole := slices.DeleteFunc(meta.Merge(t.info.Settings, list), func(s protocol.Setting) bool {
-		return s.ID == protocol.SettingPartitions && !grows || s.ID == protocol.SettingKeyHash && !setsHash
-	})
-	whole = settingrules.KnownTopicSettings(whole)
 	r := requestOf(protocol.OpTopicAlter, 0, t.info.Name, &list)
-	r.preflightArgs = string(whole.AppendTo(nil))
 	if grows {
 		added := uint32(partitions) - uint32(len(t.info.Partitions))
 		r.adds = rpc.Growth{Partitions: added, Queues: added * uint32(len(t.queues))}

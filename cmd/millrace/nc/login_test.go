@@ -65,7 +65,7 @@ func TestToolsAuthenticate(t *testing.T) {
 	}
 
 	tokens := []string{"--token-file", secret("token", token+" \t")} // deriving the keys of a password takes a while, for each case
-	got = run(t, b.Addr(), "", append([]string{"nc", "malform", "--every", "8", "--seed", "1", "-o", "json", "--only", "AUTH,USER_PUT,USER_LIST,USER_DELETE,TOKEN_PUT,ACL_PUT,ACL_LIST,ACL_DELETE,ACL_CHECK"}, tokens...)...)
+	got = run(t, b.Addr(), "", append([]string{"nc", "malform", "--every", "8", "--seed", "1", "-o", "json", "--only", "AUTH,USER_PUT,USER_LIST,USER_DELETE,TOKEN_PUT,RULE_CHANGE,RULE_LIST,RULE_CHECK"}, tokens...)...)
 	require.Equal(t, cli.ExitOK, got.code, got.stdout+got.stderr)
 	require.Contains(t, got.stdout, `"failed":0`)
 	require.Regexp(t, `"accepted":[1-9]\d`, got.stdout, "behind the login")

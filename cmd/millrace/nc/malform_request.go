@@ -200,7 +200,7 @@ func (n names) text(op, field string) string {
 	case "group":
 		return n.group
 	case "name":
-		if strings.HasPrefix(op, "ACL_") || strings.HasPrefix(op, "RULE_") {
+		if strings.HasPrefix(op, "RULE_") {
 			return n.user
 		}
 		if op == "SUBSCRIPTION_CREATE" || op == "SUBSCRIPTION_DELETE" {

@@ -65,7 +65,7 @@ func TestRulesThatAnAdminAddsDuringARunStay(t *testing.T) {
 		return rule
 	}
 	ofAdmin := denyReading("salaries")
-	denyReading(r.names.text("ACL_PUT", "pattern"))
+	denyReading(r.names.text("RULE_CHANGE", "pattern"))
 
 	require.NoError(t, r.forget(t.Context()))
 	var left []access.Rule

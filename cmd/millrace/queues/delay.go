@@ -128,35 +128,10 @@ type TicketChange struct {
 	Done    string     // the word that reports success, such as "cancelled"
 	Due     *time.Time // the new time; nil cancels
 	FreeIDs bool
-
-	// One changes a single message, and reports whether it was still waiting.
-	One func(ctx context.Context, cl *client.Client, t protocol.Ticket) (bool, error)
 }
 
 // apply changes tickets of one partition, and notes for each whether it was still waiting.
 func (ch TicketChange) apply(
-	ctx context.Context, cl *client.Client, tickets []protocol.Ticket, waited map[protocol.Ticket]bool,
-) error {
-	if len(tickets) > 1 {
-		err := ch.together(ctx, cl, tickets, waited)
-		// A cluster with an older node refuses the request, or already its BIND, and changes nothing.
-		tooOld := errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadRequest)
-		if !tooOld || errors.Is(err, protocol.UnknownOutcome) {
-			return err
-		}
-	}
-	for _, t := range tickets {
-		ok, err := ch.One(ctx, cl, t)
-		if err != nil {
-			return fmt.Errorf("%s: %w", t, err)
-		}
-		waited[t] = ok
-	}
-	return nil
-}
-
-// together is apply with one request.
-func (ch TicketChange) together(
 	ctx context.Context, cl *client.Client, tickets []protocol.Ticket, waited map[protocol.Ticket]bool,
 ) error {
 	op := protocol.OpScheduleCancelMany

@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -42,9 +41,6 @@ func TestACLHostsApplyToTheClientsAddressOnEveryNode(t *testing.T) {
 				}
 			}
 		}
-		var released access.RuleListReply
-		require.NoError(t, raw.Of(e.native).Ask(t.Context(), protocol.OpACLList, "", &access.RuleList{}, &released))
-		require.Len(t, released.Items, 1, "a released client would take the others for rules without a host")
 		var hosts []string
 		for _, deleted := range e.deleteACLs(root, kmsg.ACLOperationWrite) {
 			require.Zero(t, deleted.ErrorCode)

@@ -217,7 +217,7 @@ func TestACLsGiveANativeClientOnlyTheirPartOfARight(t *testing.T) {
 			Rights: access.RightsOf(protocol.RightCreate, protocol.RightAlter, protocol.RightDescribe)}))
 		all, asAnn := annMay(kmsg.ACLOperationAll, kmsg.ACLResourceTypeCluster, clusterResource), e.franz(withSCRAM("ann", annsPassword))
 		require.ErrorIs(t, e.createACL(asAnn, all), kerr.ClusterAuthorizationFailed)
-		require.ErrorIs(t, raw.Of(ann).Ask(ctx, protocol.OpACLList, "", &access.RuleList{}, nil), protocol.Denied)
+		require.ErrorIs(t, raw.Of(ann).Ask(ctx, protocol.OpRuleList, "", &access.RuleList{}, nil), protocol.Denied)
 		require.NoError(t, e.createACL(root, all))
 		require.NoError(t, e.createACL(asAnn, annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeGroup, "g")))
 		_, err := ann.PutUser(ctx, "ann", access.UserChange{Roles: new(access.RoleAdmin)})

@@ -722,6 +722,58 @@ withdrawn_round() {
 	m produce "views-$1" new
 }
 
+# letters_round NUMBER: leaves a dead letter of a group, and a copy that is redriven to it.
+letters_round() { "$work/bin/letterclient" "$MILLRACE_ADDR" "$1"; }
+
+# limits_round NUMBER: purges two jobs of a queue with key_rate and leaves three. It also adds partitions to a topic
+# that remembers the ID of a message with a header.
+limits_round() {
+	m topics create "calls-$1"
+	m queues create "calls-$1" q key_rate=1/m
+	settle
+	m produce "calls-$1" purged purged
+	m queues purge "calls-$1" q --yes
+	m produce "calls-$1" -k ann ann-0 ann-1
+	m produce "calls-$1" -k bob bob-0
+
+	m produce "payments-$1" paid --id payment -H currency:EUR
+	m topics set "payments-$1" partitions=4 --yes
+	settle
+}
+
+# store_visible_copy: under a hold at 0.9.0, stores a message with an ID and a header, and redrives it to its queue. As
+# in that release, the ID is remembered without the header, and readers get the copy.
+store_visible_copy() {
+	start
+	m topics create kv id_window=24h
+	m queues create kv q max_attempts=1
+	m produce kv -k k v --id first -H type:placed
+	m consume kv --queue q --exec 'exit 1' --idle 1s 2>/dev/null || true
+	await shows '"dead":1' queues show kv q
+	m dlq redrive kv --yes
+	m produce kv -k end last
+	m consume kv --queue q -n 2
+	stop TERM
+}
+
+is_thinned() { ! "$bin" consume thinned --from start --to end -q 2>/dev/null | grep finished >/dev/null; }
+
+# store_thinned DIR MEMBERS: lets retention remove the 200 finished jobs that follow an unfinished one.
+store_thinned() {
+	local dirs=$1 members=$2 filler
+	filler=$(printf %01000d 0)
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	m topics create thinned retention=2s segment_age=1s
+	m produce thinned snoozed
+	for _ in $(seq 200); do echo "finished-$filler"; done | m produce thinned
+	m consume thinned --queue q --exec 'grep -q finished || exit 75' --snooze 1h -n 200
+	await is_thinned || await is_thinned # retention runs every 10 s, and the status of a job stays for one period
+	m topics set thinned retention=7d segment_age=7d
+	m produce thinned new
+	stop TERM
+}
+
 # store_definitions: applies shop.conf, and exports the result as exported.conf.
 store_definitions() {
 	prepare
@@ -753,12 +805,12 @@ JS
 	) >>messages
 }
 
-# store_mid_upgrade STATE: stores a cluster that release 0.8.0 ran for the first round. In the second, two members are
-# upgraded, and the third is still old or down.
+# store_mid_upgrade STATE: stores a cluster that the release before this one ran for the first round. In the second,
+# two members are upgraded, and the third is still old or down.
 store_mid_upgrade() {
 	local third=$1 new=$bin bin=$old between_rounds=upgrade_two_members
 	mkdir -p "$work/old"
-	[ -e "$old" ] || "$here/build-release.sh" 0.8.0 "$work/old"
+	[ -e "$old" ] || "$here/build-release.sh" "$previous" "$work/old"
 	store 3 yes KILL cluster backup
 }
 
@@ -812,7 +864,7 @@ archive() {
 		store_access revoked_round
 		;;
 	*/scan-point) store_scan_point ;;
-	*/keys | */share | */withdrawn)
+	*/keys | */letters | */limits | */share | */withdrawn)
 		in_two_rounds "${kind}_round" data 0 backup data
 		in_two_rounds "${kind}_round" member 1 cluster backup
 		;;
@@ -830,8 +882,14 @@ archive() {
 		;;
 	*/definitions) store_definitions ;;
 	*/outbox) store_outbox ;;
-	0.9.0/member-old) store_mid_upgrade old ;;
-	0.9.0/member-down) store_mid_upgrade down ;;
+	*/visible-copy) store_visible_copy ;;
+	*/thinned)
+		store_thinned data 0
+		store_thinned member 1
+		m backup data data.tar
+		;;
+	*/member-old) store_mid_upgrade old ;;
+	*/member-down) store_mid_upgrade down ;;
 	*)
 		echo "unknown archive: $kind" >&2
 		exit 2
@@ -873,11 +931,19 @@ if since 0.8.0; then
 	programs+=(rewindclient)
 fi
 if since 0.9.0; then
-	archives+=(backlog definitions outbox withdrawn)
+	previous=$(awk -v version="$version" '$1 == version { exit } { last = $1 } END { print last }' "$here/../../../internal/releases/releases.txt")
+	archives+=(backlog definitions outbox withdrawn "held-$previous-"{killed,cluster,unfinished} member-old member-down)
 	programs+=(outboxclient)
 fi
-if [ "$version" = 0.9.0 ]; then # the last release that can write data for the releases before it
-	archives+=(held-0.3.0-{killed,cluster} held-0.8.0-{killed,cluster,unfinished} member-old member-down)
+if [ "$version" = 0.9.0 ]; then # the last release that can be held at any earlier one
+	archives+=(held-0.3.0-{killed,cluster})
+fi
+if [ "$version" = 0.10.0 ]; then
+	archives+=(held-0.9.0-visible-copy)
+fi
+if since 0.10.0; then
+	archives+=(letters limits thinned)
+	programs+=(letterclient)
 fi
 [ $# -eq 0 ] || archives=("$@")
 

@@ -90,16 +90,15 @@ type FlowSettings struct {
 	MaxAttempts []int // 0 = no limit
 	Purges      []Call
 
-	StepsAreEvents bool // the upgrade was held, so readers get some of the messages for one queue
-	Latest         bool // and the jobs share a type
-	TTL            bool
-	DeadExpired    bool
-	Compacted      bool
-	Forgets        bool // jobs that have ended may be removed
-	RemovesJobs    bool // so may those that have not
-	Retain         bool // all queues had it all the time, and nothing overrode it
-	NoGaps         bool // a queue may have been ordered and without a limit, and so ignored the jobs' own limits
-	Volatile       bool // an outage may lose what was confirmed
+	Latest      bool // and the jobs share a type
+	TTL         bool
+	DeadExpired bool
+	Compacted   bool
+	Forgets     bool // jobs that have ended may be removed
+	RemovesJobs bool // so may those that have not
+	Retain      bool // all queues had it all the time, and nothing overrode it
+	NoGaps      bool // a queue may have been ordered and without a limit, and so ignored the jobs' own limits
+	Volatile    bool // an outage may lose what was confirmed
 }
 
 // Flows is the history of the flows of a run.

@@ -31,7 +31,7 @@ func (c flowCheck) checkRuns(j *FlowJob, cancels []Call) {
 func (c flowCheck) checkExpectations(j *FlowJob, cancels []Call) {
 	c.Require(j.Refusal == "" || c.Compacted, "flow/refused", "job %s could not end: %s", j.Name, j.Refusal)
 	c.Require(!j.LeftItsQueue || c.Compacted, "flow/queue", "another queue has got the step %s", j.Name)
-	c.Require(!j.ReadAsEvent || c.StepsAreEvents, "isolation/reader", "a reader has got job %s, which is meant for one queue", j.Name)
+	c.Require(!j.ReadAsEvent, "isolation/reader", "a reader has got job %s, which is meant for one queue", j.Name)
 
 	handlerWorks := j.Ending != Rejects && j.Ending != Fails && j.Refusal == ""
 	mayDie := !handlerWorks || c.mayLoseAllLeases(j, Never) || c.DeadExpired && c.mayExpire(j, Never)

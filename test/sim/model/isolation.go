@@ -10,7 +10,7 @@ func (t *JobTopic) checkIsolation(v *Verdict) {
 	for _, m := range t.Stored {
 		if m.OnlyFor != "" {
 			owners[m.Address] = m.OnlyFor
-			v.Require(!m.Read || t.CopiesAreEvents, "isolation/reader", "a reader has got %v, which was redriven to queue %s", m.Address, m.OnlyFor)
+			v.Require(!m.Read, "isolation/reader", "a reader has got %v, which was redriven to queue %s", m.Address, m.OnlyFor)
 		}
 	}
 	for _, q := range t.Queues {

@@ -13,7 +13,6 @@ type JobTopic struct {
 	Queues    []*Queue
 
 	ShortOfMemory   bool // the brokers may have to suspend rules
-	CopiesAreEvents bool // the upgrade is held, so readers get redriven copies
 	ReadsInSteps    bool // a burst has more keys than a partition reads at a time
 	TraceIncomplete bool // the rules of queues cannot be checked
 }

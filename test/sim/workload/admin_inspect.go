@@ -44,7 +44,7 @@ func (jsonAnswer) Decode(src []byte) error {
 
 func (w *admin) inspections() []inspection {
 	queue := &protocol.SubscriptionName{Name: idleQueue}
-	always := []inspection{
+	return []inspection{
 		{protocol.OpPreflight, adminTopic, rpc.PreflightOf(protocol.OpTopicDelete, 0, nil), new(rpc.PreflightReply)},
 		{protocol.OpRehearse, adminTopic, &rpc.Rehearsal{Request: *rpc.PreflightOf(protocol.OpTopicAlter, 0, nil)}, nil},
 		{protocol.OpTopicList, "", new(protocol.TopicList), new(protocol.TopicListReply)},
@@ -73,16 +73,11 @@ func (w *admin) inspections() []inspection {
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
 		{protocol.OpHealth, "", new(adminwire.Health), new(adminwire.HealthReply)},
 		{protocol.OpConns, "", new(adminwire.ConnsList), new(adminwire.ConnsReply)},
-	}
-	if w.UpgradeHeld() { // it refuses the others
-		return always
-	}
-	return append(always, []inspection{
 		{protocol.OpQueueContent, adminTopic, &settingrules.QueueContentQuery{Name: idleQueue}, new(settingrules.QueueContent)},
 		{protocol.OpLossPreview, adminTopic, &settingrules.LossQuery{Before: 10}, new(settingrules.Losses)},
 		{protocol.OpQueueOutcomes, adminTopic, &settingrules.OutcomesQuery{Generations: []uint32{1}},
 			new(settingrules.OutcomesReply)},
-	}...)
+	}
 }
 
 // requestFor returns the request that sends an inspection.
@@ -133,11 +128,6 @@ func (w *admin) readDelayed(ctx context.Context) error {
 	}
 	found := len(page.Items) == 1 && page.Items[0].Index == ack.Ticket && page.Items[0].Records == 1 && page.Items[0].Due != 0
 	w.Require(found, "admin/list", "delayed message %d is read as %+v", ack.Ticket, page.Items)
-	// Today's clients send JOB_STATUS only to old brokers.
-	lookup := jobwire.Lookup{Name: idleQueue, Offset: client.NoOffset, Ticket: ack.Ticket}
-	if err := p.Ask(ctx, protocol.OpJobStatus, adminTopic, &lookup, nil); err != nil {
-		return err
-	}
 	_, err = p.CancelScheduled(ctx, adminTopic, 0, ack.Ticket)
 	return err
 }

@@ -127,8 +127,7 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
 		return err
 	}
-	// During a hold, a checkpoint does not save which jobs the filter has yet to examine.
-	if w.UpgradeHeld() || len(w.history.Queues)%2 == 0 {
+	if len(w.history.Queues)%2 == 0 {
 		filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
 		w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
 		if err != nil {

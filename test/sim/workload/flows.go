@@ -88,7 +88,6 @@ func (w *flows) createTargets(ctx context.Context) (err error) {
 	strongest := ordinary
 	if w.On("flows.lossy", 25) {
 		strongest = lossy
-		w.redrives = w.redrives && !w.UpgradeHeld() // a compacted topic would refuse them
 	}
 	return errors.Join(w.near.drawSettings(ctx, strongest), w.far.drawSettings(ctx, strongest))
 }
@@ -120,7 +119,7 @@ func (w *flows) targetOf(topic string) *Target {
 
 // settingsSoFar translates what the operator has done for the model.
 func (w *flows) settingsSoFar() model.FlowSettings {
-	s := model.FlowSettings{StepsAreEvents: w.UpgradeHeld(), Retain: true}
+	s := model.FlowSettings{Retain: true}
 	for _, t := range []*Target{w.near, w.far} {
 		removesAny := t.Ever("retention_bytes", "cleanup") || len(t.Calls(Trims)) > 0
 		retains := !t.Ever("retain") // it is on by default

@@ -50,7 +50,6 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	}
 	w.history.ShortOfMemory = w.Limit(BacklogBytes) != 0
 	w.history.ReadsInSteps = w.Limit(ScanSteps) != 0
-	w.history.CopiesAreEvents = w.UpgradeHeld()
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
 	w.settings.Maybe("ttl", 25)
@@ -147,9 +146,7 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	} else if limitsKeys {
 		s.Maybe("backoff_frees_key", 50)
 	}
-	if !w.UpgradeHeld() {
-		s.Maybe("key_rate", 20, "1/s", "2/s", "6/s")
-	}
+	s.Maybe("key_rate", 20, "1/s", "2/s", "6/s")
 	return s
 }
 

@@ -120,15 +120,15 @@ const (
 	Flows      Feature = "flows"                       // Interface.Flows
 	SharedRate Feature = "one rate for all partitions" // the setting rate
 	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key
-	Inheriting Feature = "steps that inherit"          // by default, which 0.9.0 lacks
-	Filters    Feature = "filters"                     // they see Message.Header; 0.9.0 counts differently, and keeps the backlog
+	Inheriting Feature = "steps that inherit"          // by default
+	Filters    Feature = "filters"                     // they see Message.Header
 	Matching   Feature = "working with a filter"       // Worker.Match, and a filter on the driver's queue
 	Sets       Feature = "handlers of several jobs"    // Worker.SetSize; only with Interface.Handlers
 	Completing Feature = "complete declarations"       // Declaration.Complete
 	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
 
-	SharedInFlight Feature = "one max_in_flight for all partitions"   // 0.9.0 applies it to each
-	StrictIDs      Feature = "conflicts of headers and cancelled IDs" // 0.9.0 takes them for duplicates
+	SharedInFlight Feature = "one max_in_flight for all partitions"
+	StrictIDs      Feature = "conflicts of headers and cancelled IDs"
 )
 
 // Message is what a driver publishes.

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// Isolation is what 0.9.0 lacks: by default, an action on one queue affects no other reader.
+// Isolation means that by default, an action on one queue affects no other reader.
 const Isolation Feature = "isolating queues"
 
 // isolationCases cover the rule that an action on one queue affects no other queue, group or reader.

@@ -16,7 +16,7 @@ import (
 
 // The held upgrade is real. A proxy supplies the status, since cutting a link between processes needs root.
 func TestPagesShowNoticesAndCutLinks(t *testing.T) {
-	server := startBroker(t, t.TempDir(), []string{"--upgrade.hold", "0.9.0"})
+	server := startBroker(t, t.TempDir(), []string{"--upgrade.hold", "0.10.0"})
 	status := adminwire.Status{Stale: true, CutLinks: []string{"a reaches b only through c"}, ZoneExamples: map[string]string{"orders/1": "east"},
 		Nodes: []adminwire.Node{{Client: "c", CopyBytesLeft: 3 << 30, CopyBytesTotal: 4 << 30, CopyBytesPerSecond: 64 << 20, CopySecondsLeft: 48}},
 		Partitions: []adminwire.Partition{{Topic: "orders", Leader: "a", CriticalZone: "west",
