@@ -3,6 +3,7 @@ package partition
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -59,6 +60,48 @@ func TestASchemaRefusesARunAndNamesItsFirstViolations(t *testing.T) {
 		_, err := r.p.cron.Put(r.Context(), everyMinute("s"), "")
 		require.ErrorIs(r, err, protocol.SchemaViolation)
 		r.requireSchedules(0, 0)
+	})
+}
+
+func TestAScheduleIsBlockedWhileALaterSchemaRefusesItsValue(t *testing.T) {
+	withInterruptions(t, func(r *running, interrupt func(*running)) {
+		valid := everyMinute("valid")
+		valid.Value = "1"
+		r.putSchedule(valid)
+		r.putSchedule(everyMinute("s"))
+		r.requireNumbers(false)
+		r.pass(time.Second)
+		interrupt(r)
+		r.pass(2 * time.Minute)
+		require.Equal(r, 2, r.end())
+		require.Zero(r, r.schedule("s").Fired)
+		require.Contains(r, r.schedule("s").Problem, "violates version 1 of the topic's schema")
+		require.NotZero(r, r.topic.schema.Violations.Load())
+		r.requireSchedules(2, 1)
+
+		valid.Name = "s"
+		r.putSchedule(valid)
+		r.pass(time.Second)
+		require.EqualValues(r, 1, r.schedule("s").Fired, "the latest missed occurrence")
+		r.requireSchedules(2, 0)
+	})
+}
+
+func TestAScheduleShowsAViolationBeforeItIsDueAndFiresWithoutTheSchema(t *testing.T) {
+	withRunning(t, func(r *running) {
+		r.putSchedule(everyMinute("s"))
+		r.requireNumbers(false)
+		r.p.cron.Review()
+		r.requireSchedules(1, 1)
+		r.topic.schema = nil
+		r.pass(time.Minute)
+		require.Equal(r, 1, r.end())
+		r.requireSchedules(1, 0)
+
+		r.topic.schema = schema.New(schemawire.History{{Number: 2, Warn: true, Document: `{"type":"number"}`}})
+		r.pass(time.Minute)
+		require.Equal(r, 2, r.end(), "a schema that only warns")
+		require.EqualValues(r, 1, r.topic.schema.Violations.Load())
 	})
 }
 

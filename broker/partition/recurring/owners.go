@@ -34,13 +34,17 @@ func (c *cronOwners) Charge(user, topic string, bytes uint64) error {
 	return errNoServer
 }
 
-// Review checks the rights of the schedules' owners again, because they may have changed, and updates the count of
-// blocked schedules. It works through the schedules in pages, and releases the partition's lock between them.
+// Review checks the rights of the schedules' owners and the topic's schema again, because they may have changed, and
+// updates the count of blocked schedules. It works through the schedules in pages, and releases the partition's lock
+// between them.
 func (s *Service) Review() {
 	for after, more := "", true; more; more = after != "" {
 		st := s.host.Lock()
-		after = st.Cron().Table.Review(after)
+		var unvalidated []cron.Value
+		st.Cron().noteSchema()
+		after, unvalidated = st.Cron().Table.Review(after)
 		st.Cron().Changed(st.Now())
 		st.Unlock()
+		s.validate(unvalidated)
 	}
 }

@@ -93,6 +93,7 @@ func (s *Service) Delete(ctx context.Context, name string) error {
 // to append, nil if nothing changes, or a refusal. change appends the record, waits for its commit, and describes the
 // schedule as it then is. Of a removed one, it gives only the name and the revision.
 func (s *Service) change(ctx context.Context, name string, decide func(t *cron.Table, now int64) (*cronwire.Record, error)) (info cronwire.Info, err error) {
+	s.validateDue(name)
 	st, err := s.host.OpenAvailableForChange()
 	if err != nil {
 		return info, err
@@ -147,6 +148,7 @@ func (s *Service) Fire() (more bool, err error) {
 	if s.schedules.Load() == 0 {
 		return false, nil
 	}
+	s.validateDue("")
 	st, err := s.host.OpenAvailableForChange()
 	if err != nil {
 		return false, err

@@ -122,9 +122,10 @@ func (c *State) step(now, offset int64) (more bool, err error) {
 }
 
 // fireDue fires the named schedule if it is due, or with an empty name any that are. Firing appends a CRON_FIRE record,
-// after which the Publisher sends the message to its partition. A schedule whose owner lacks the right or the quota
-// does not fire, which is logged.
+// after which the Publisher sends the message to its partition. A schedule does not fire if its owner lacks the right
+// or the quota, or if the schema refuses its value, which is logged. The caller has called validateDue.
 func (c *State) fireDue(now int64, name string) error {
+	c.noteSchema()
 	due, refused := c.Table.Due(now, c.routing(), name)
 	if refused != nil {
 		c.noteRefused(refused)
@@ -169,12 +170,12 @@ func (c *State) noteSkipped(records ...cronwire.FireRecord) {
 	}
 }
 
-// noteRefused logs that schedules cannot fire because of their owner's rights or quota, at most once a minute. The wait
+// noteRefused logs that schedules cannot fire because of their owner or the schema, at most once a minute. The wait
 // for the server to start is normal, and is not logged.
 func (c *State) noteRefused(why error) {
 	if now := c.service.log.Node.Clock.Steady(); now >= c.quietUntil && !errors.Is(why, errNoServer) {
 		c.quietUntil = now + int64(time.Minute)
-		c.service.log.Node.Log.Warn("recurring schedules wait because of their owner's rights or quota", "topic", c.service.log.Topic.Name(), "error", why)
+		c.service.log.Node.Log.Warn("recurring schedules wait because of their owner's rights or quota, or the topic's schema", "topic", c.service.log.Topic.Name(), "error", why)
 	}
 }
 

@@ -2,6 +2,7 @@ package schema
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition/env"
@@ -50,6 +51,27 @@ func (c *Checker) CheckNew(frames []byte, ofFlow bool) error {
 		return nil
 	}
 	return c.Conclude(v, v.Refuses(func(uint64) bool { return false }))
+}
+
+// CheckRecurring validates the message of a recurring schedule, which may be older than the schema, and counts a
+// violation. The error quotes nothing of the value, because users who may not read the topic see it too.
+func (c *Checker) CheckRecurring(frame []byte) error {
+	v := c.Check(frame)
+	if v == nil {
+		return nil
+	}
+	if v.schema.warn {
+		c.warn(v)
+		return nil
+	}
+	found, records := v.first(c.Shared)
+	c.countViolations(v.schema, records)
+	return &protocol.Error{
+		Code: protocol.SchemaViolation,
+		Detail: fmt.Sprintf("the schedule's value violates version %d of the topic's schema: the rule %s at %s",
+			v.schema.History.Latest().Number, found.Rule, found.Redacted),
+		Hint: "change the value or the schema",
+	}
 }
 
 // Conclude finishes the validation of a publish that ended with err, after its locks are released, and returns the

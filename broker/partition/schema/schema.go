@@ -2,8 +2,8 @@
 //
 // Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
 // the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
-// was stored under an earlier schema is acknowledged. Due messages, occurrences, relayed shares and dead letters were
-// accepted before, and are not validated.
+// was stored under an earlier schema is acknowledged. Due messages, relayed shares and dead letters were accepted
+// before, and are not validated. The value of a recurring schedule is validated once for each version of the schema.
 package schema
 
 import (
@@ -31,6 +31,7 @@ type Schema struct {
 	History    schemawire.History
 	Violations atomic.Uint64 // of the latest version, on this node
 
+	id         uint64
 	warn       bool
 	compiled   *jsonschema.Schema // nil if this version of the broker cannot compile it
 	unusable   error              // why
@@ -45,9 +46,17 @@ func New(h schemawire.History) *Schema {
 	if len(h) == 0 {
 		return nil
 	}
-	s := &Schema{History: h, warn: h.Latest().Warn, slots: make(chan struct{}, runtime.GOMAXPROCS(0)), memoryTurn: env.NewLongLock()}
+	s := &Schema{History: h, id: h.Fingerprint(), warn: h.Latest().Warn, slots: make(chan struct{}, runtime.GOMAXPROCS(0)), memoryTurn: env.NewLongLock()}
 	s.compiled, s.unusable = jsonschema.Compile([]byte(h.Latest().Document))
 	return s
+}
+
+// ID identifies the latest version. It is 0 for a nil Schema.
+func (s *Schema) ID() uint64 {
+	if s == nil {
+		return 0
+	}
+	return s.id
 }
 
 // validate returns how one value violates the schema, or nil. A tombstone always passes. A value that the broker cannot

@@ -90,11 +90,20 @@ func (t *Table) dueEntries(now int64, name string) (due []*entry) {
 // Due returns a record for each schedule that is due, oldest first and for a bounded number of schedules; with a name,
 // only for that schedule. An occurrence that is to be published gets a ticket and a partition. The caller appends the
 // records and applies them in order. Each occurrence is charged to the quota of the schedule's owner, and is postponed
-// if that fails; refused is the first such error.
+// if that fails or the schema refuses its value; refused is the first such error.
 func (t *Table) Due(now int64, routing Routing, name string) (list []cronwire.FireRecord, refused error) {
 	// Tickets follow the clock, so that they still rise after a repair has removed records.
 	ticket, skipped := max(t.ticket, cronwire.TicketBit|uint64(now/int64(time.Microsecond))), uint64(0)
 	for _, e := range t.dueEntries(now, name) {
+		if t.awaitsValidation(e) { // it stays due
+			continue
+		}
+		if err := t.violation(e); err != nil {
+			e.postpone(now)
+			t.changed(e)
+			refused = cmp.Or(refused, err)
+			continue
+		}
 		if err := t.chargeOwner(e, now); err != nil {
 			refused = cmp.Or(refused, err)
 			continue

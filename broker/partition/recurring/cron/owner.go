@@ -37,12 +37,15 @@ func (t *Table) chargeOwner(e *entry, now int64) error {
 		return nil
 	}
 	if e.refusal = t.owners.Charge(e.owner, t.topic, uint64(MessageSize(&e.Spec)+protocol.MinFrame)); e.refusal != nil {
-		// Occurrences are due at whole seconds. A retry between two would find the quota used by a newer occurrence.
-		e.retry = (now/second + 1) * second
+		e.postpone(now)
 	}
 	t.changed(e)
 	return e.refusal
 }
+
+// postpone has the occurrence that is due tried again at the next second. Occurrences are due at whole seconds, and a
+// retry between two would find the owner's quota used by a newer occurrence.
+func (e *entry) postpone(now int64) { e.retry = (now/second + 1) * second }
 
 // RetryNow lets the occurrences that chargeOwner has postponed be tried again at once. The caller uses it after the
 // clock has jumped, since their retry times are then meaningless.

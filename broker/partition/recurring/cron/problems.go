@@ -42,23 +42,24 @@ func (t *Table) setBlocked(e *entry, blocked bool) {
 
 // Review has Counts examine schedules again although they have not changed, because a problem can also come from an
 // owner's rights or from the clock. It handles up to reviewBatch schedules after a name, and returns the name from
-// which to continue, or "" at the end.
-func (t *Table) Review(after string) (next string) {
+// which to continue, or "" at the end. It also returns those of their values that the present schema has not validated.
+func (t *Table) Review(after string) (next string, unvalidated []Value) {
 	n := 0
 	for e := range t.byName.after(after) {
 		t.recount(e)
+		unvalidated = t.appendUnvalidated(unvalidated, e)
 		if n++; n == reviewBatch {
-			return e.Spec.Name
+			return e.Spec.Name, unvalidated
 		}
 	}
-	return ""
+	return "", unvalidated
 }
 
 // problem returns why the schedule does not publish, for its user, or "" if nothing is wrong. The cause is a definition
-// that cannot be parsed, a partition that refuses the message, an owner without the right or quota, or a clock that was
-// set back.
+// that cannot be parsed, a partition that refuses the message, an owner without the right or quota, a value that
+// violates the schema, or a clock that was set back.
 func (t *Table) problem(e *entry, now int64) string {
-	switch refusal := cmp.Or(t.checkOwner(e), e.refusal); {
+	switch refusal := cmp.Or(t.checkOwner(e), t.violation(e), e.refusal); {
 	case e.invalid != nil:
 		return e.invalid.Error()
 	case e.pending != nil && e.pending.refused:

@@ -30,6 +30,7 @@ const (
 type Table struct {
 	topic  string
 	owners Owners
+	schema SchemaID
 
 	byName   byName
 	byDue    byDue
@@ -63,7 +64,9 @@ type entry struct {
 
 	owner   string // from Spec; empty = none
 	refusal error  // why owners refused the occurrence that is due
-	retry   int64  // when they are asked again
+	retry   int64  // when they, or the schema, are asked again
+
+	verdict verdict
 
 	position           int // in Table.byDue
 	blocked, uncounted bool
@@ -230,6 +233,7 @@ func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 	e.Record, e.index, e.skipped, e.gap = *r, index, e.skipped+skipped, e.gap+skipped
 	_, e.owner = cronwire.FromStored(r.Spec)
 	e.refusal, e.retry = nil, 0 // the owner may have changed, so check the right to publish anew
+	e.verdict = verdict{}
 	spec, revision := cronwire.SplitRevision(r.Spec)
 	e.revision = revision
 	e.schedule, e.invalid = Parse(spec.Expression, spec.Zone)

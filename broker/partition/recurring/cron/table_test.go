@@ -285,7 +285,8 @@ func TestChangingAndFiringOneScheduleLooksAtNoOther(t *testing.T) {
 	require.Less(t, owners.calls, 5)
 
 	owners.calls = 0
-	require.NotEmpty(t, r.Review(""))
+	next, _ := r.Review("")
+	require.NotEmpty(t, next)
 	r.Counts(r.now)
 	require.Equal(t, reviewBatch, owners.calls)
 }
