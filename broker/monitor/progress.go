@@ -53,8 +53,8 @@ func (g progress) advanced(p *broker.Partition, group string, at int64) progress
 		g.moved = at
 		// The group has caught up if its commits, and not a removal of messages, took it to the end seen at the last look.
 		g.caughtUp = g.next >= old.now.end && old.next+read >= old.now.end
-		// If the offset advances without an owner, a reader commits without joining the group.
-		g.ownerless = !g.owned && !old.owned && g.next > old.next
+		// If commits pass messages without an owner, a reader commits without joining the group. A seek passes none.
+		g.ownerless = !g.owned && !old.owned && read > 0
 	case g.owned && !old.owned: // a new member gets time for its first commit
 		g.moved, g.caughtUp = at, false
 	}

@@ -55,6 +55,9 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if blocking.Waiting > 0 {
 		r.Blocking = q.describeJob(blocking, log, now)
 	}
+	if first, waiting := q.machine.BusiestAtRate(); waiting > 0 {
+		r.BusiestAtRate = q.describeJob(activity.Job{Offset: first, Waiting: waiting}, log, now)
+	}
 	// Jobs that have become ready again, as after a retry, are older than their wait for a worker.
 	r.Returned = q.machine.Returned()
 	// While the queue finishes batches first, the jobs that were overtaken count as returned, but were ready all along.

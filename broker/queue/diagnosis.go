@@ -99,6 +99,23 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 	return q.KeyWaits().AtLimit
 }
 
+// BusiestAtRate returns the oldest message of the key for which most messages wait because of Config.KeyInterval, and
+// their number, which is 0 if there is no such key. It examines at most maxExamined wait lists.
+func (q *Queue) BusiestAtRate() (first, waiting uint64) {
+	s := q.scheduler()
+	if s == nil {
+		return 0, 0
+	}
+	for _, l := range s.timed[:min(len(s.timed), maxExamined)] {
+		count := uint64(l.count)
+		outranks := count > waiting || count == waiting && l.first() < first
+		if l.state == listAtRate && outranks {
+			first, waiting = l.first(), count
+		}
+	}
+	return first, waiting
+}
+
 // KeyWaits counts the ready messages that no consumer can get because of their keys, as far as leasing has found them.
 type KeyWaits struct {
 	AtLimit uint64 // Config.Ordered or Config.KeyInFlight

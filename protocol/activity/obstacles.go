@@ -165,10 +165,19 @@ func (e *evidence) keyRateBound() bool { return 2*e.AtKeyRate > e.Ready }
 // paced reports whether one of the two rates holds the queue back, so that pauses between its jobs are expected.
 func (e *evidence) paced() bool { return e.rateBound() || e.keyRateBound() }
 
-// keyRateClause says how many keys have used up their rate, and how many jobs wait for that.
+// keyRateClause says how many keys have used up their rate, how many jobs wait for that, and which key has most.
 func (e *evidence) keyRateClause() string {
-	return fmt.Sprintf("%s for the key_rate of %s in %s, and more workers do not help those",
+	clause := fmt.Sprintf("%s for the key_rate of %s in %s, and more workers do not help those",
 		waiting(e.AtKeyRate, "job"), parse.FormatRate(e.KeyRate), count(e.KeysAtRate, "key"))
+	j := e.BusiestAtRate
+	if j == nil {
+		return clause
+	}
+	key := "one key"
+	if e.Readable && j.Key != "" {
+		key = e.key(j)
+	}
+	return fmt.Sprintf("%s; %s has %d of them, from %s on", clause, key, j.Waiting, e.name(j))
 }
 
 // rateClause says that the queue's rate limits it. If the partitions do not share one bucket, it says how many of them

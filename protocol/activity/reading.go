@@ -132,6 +132,8 @@ type Reading struct {
 	AtKeyRate  uint64 `json:",omitzero"` // of Ready, those whose key has used up that rate
 	KeysAtRate uint64 `json:",omitzero"` // how many keys those have
 
+	BusiestAtRate *Job `json:",omitempty"` // the first job of the key that has most of those; Waiting includes it
+
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
 	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
@@ -261,6 +263,7 @@ func (r *Reading) Add(o *Reading) {
 	r.KeyRate = max(r.KeyRate, o.KeyRate)
 	r.AtKeyRate += o.AtKeyRate
 	r.KeysAtRate += o.KeysAtRate
+	r.BusiestAtRate = worse(r.BusiestAtRate, o.BusiestAtRate)
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
 	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds

@@ -53,6 +53,18 @@ func (s scene) everyFifth(value string) {
 	s.every(500*time.Millisecond, func(i int) { s.publish(fmt.Sprint("k", i), []string{"job", "job", "job", "job", value}[i%5]) })
 }
 
+// commitAll commits the end of each partition for the group, without joining it.
+func (s scene) commitAll() {
+	ctx := context.WithoutCancel(s.t.Context())
+	topic, err := s.client.DescribeTopic(ctx, "t")
+	assert.NoError(s.t, err)
+	ends := map[uint32]uint64{}
+	for n, p := range topic.Partitions {
+		ends[uint32(n)] = p.End
+	}
+	assert.NoError(s.t, s.client.CommitGroup(ctx, "g", "t", ends))
+}
+
 // poller is an HTTP worker that settles one job a second with a verb.
 func (s scene) poller(name, verb string, fields ...string) {
 	s.every(time.Second, func(int) {
@@ -258,11 +270,11 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 		}, 35, activity.Draining, `^[^;]*$`},
 		{"keys at their rate are no stall", `"key_rate":"1/m"`, func(s scene) {
 			for i := range 10 {
-				s.publish(fmt.Sprint("k", i%2), "job")
+				s.publish(fmt.Sprint("k", min(i/3, 1)), "job")
 			}
 			s.workers(4, 0)
 		}, 105, activity.Draining, // the last minute's samples still include the jobs that ran after 60 s
-			`; 6 jobs wait for the key_rate of 1/m in 2 keys, and more workers do not help those\.$`},
+			`; 6 jobs wait for the key_rate of 1/m in 2 keys, and more workers do not help those; the key "k1" has 5 of them, from job t/\d@\d on\.$`},
 		{"workers are slower than the rate of a key", `"key_rate":"3/s"`, func(s scene) {
 			for range 100 {
 				s.publish("k0", "job")
@@ -319,8 +331,14 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 		}, 45, activity.Healthy, `^The group keeps up\.$`},
 		{"a group commits rarely and without members", ofGroup, func(s scene) {
 			s.traffic(1000)
-			s.every(30*time.Second, func(int) { s.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"end"}`) })
+			s.every(30*time.Second, func(int) { s.commitAll() })
 		}, 58, activity.Healthy, `^The group keeps up\.$`},
+		{"a group without members is moved forward", ofGroup, func(s scene) {
+			s.fill("t", 300)
+			s.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"start"}`)
+			testenv.Sleep(time.Minute)
+			s.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"-10"}`)
+		}, 15, activity.NoMember, `^The group has no member, and at most \d+ messages wait\.$`},
 		{"a group's member has left", ofGroup, func(s scene) {
 			s.traffic(1000)
 			defer s.member(0)()

@@ -154,7 +154,7 @@ func (c *Commits) own(r *protocol.OwnerRecord, to *uint64, isSeek bool) (index u
 			fencedClaims = c.fenceOtherEpochs(e, r.Group, r.Epoch)
 		}
 		if to != nil {
-			c.move(e, *to, r.Epoch)
+			e.Commit(*to, r.Epoch) // not move, because the group has not read what this skips
 			c.dropMinimum(r.Group, *to)
 			c.metadata.moved(r.Group, offset.None)
 		}
