@@ -87,29 +87,23 @@ type rewindFacts struct {
 	manage.RewindResult
 }
 
-// confirmRewindChange asks the user to confirm a rewind or its withdrawal. preview asks the broker what the change would
-// do, and returns the text of the prompt. If ok is true, the caller makes the change with bound, which ties it to the
-// queue that the prompt described.
-func confirmRewindChange(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent, op protocol.Opcode, topic, queue string,
-	preview func() (string, error)) (bound context.Context, ok bool, err error) {
-	bound, bindErr := verb.BindToPrompt(ctx, cl, agree.Dry, op, topic, queue)
-	prompt, previewErr := preview()
-	if err := cmp.Or(previewErr, bindErr); err != nil {
-		return nil, false, err
-	}
-	ok, err = agree.Ask(c, queue, prompt)
-	return bound, ok, err
-}
-
 // rewind previews a rewind, starts it if the user agrees, and prints the result. If only some partitions were rewound,
 // it prints them and also returns the error.
 func rewind(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind, agree *verb.Consent) error {
 	var result manage.RewindResult
 	r.Preview = true
-	bound, ok, err := confirmRewindChange(ctx, c, cl, agree, protocol.OpSubscriptionRewind, r.Topic, r.Queue, func() (prompt string, err error) {
-		result, err = manage.Rewind(ctx, cl, r)
-		return describeRewind("This replays", r, result) + "\nTheir handlers run again, even if the jobs were cancelled or purged.", err
-	})
+	bound, bindErr := verb.BindToPrompt(ctx, cl, agree.Dry, protocol.OpSubscriptionRewind, r.Topic, r.Queue)
+	preview := func() (_ verb.Preview, err error) {
+		result, err = manage.Rewind(bound, cl, r)
+		text := describeRewind("This replays", r, result) + "\nTheir handlers run again, even if the jobs were cancelled or purged."
+		return verb.Preview{Text: text, Messages: result.Total}, err
+	}
+	shown, err := preview()
+	if err := cmp.Or(err, bindErr); err != nil {
+		return err
+	}
+	const unlimited = "Jobs that workers start until you answer run again too. To prevent that, pause the queue first."
+	ok, err := agree.AskCounted(c, r.Queue, shown, unlimited, preview)
 	if err != nil {
 		return err
 	}
@@ -144,7 +138,7 @@ func describeRewind(action string, r client.Rewind, result manage.RewindResult) 
 			cli.Plural(int(result.Waiting), "waiting job"))
 	}
 	if result.Running > 0 {
-		fmt.Fprintf(&b, "\nThe queue has %s. A partition starts no other job until its running ones have ended.", cli.Plural(int(result.Running), "running job"))
+		fmt.Fprintf(&b, "\nThe queue has %s. A partition starts no other job until its running ones have ended, and replays those too.", cli.Plural(int(result.Running), "running job"))
 	}
 	return b.String()
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,12 +25,13 @@ type withdrawalFacts struct {
 // withdraw previews the withdrawal of a rewind, carries it out if the user agrees, and prints the result. After a
 // partial failure it prints what was withdrawn, and also returns the error.
 func withdraw(ctx context.Context, c *cli.Call, cl *client.Client, w client.RewindWithdrawal, agree *verb.Consent) error {
-	var result manage.WithdrawalResult
 	w.Preview = true
-	bound, ok, err := confirmRewindChange(ctx, c, cl, agree, protocol.OpRewindWithdraw, w.Topic, w.Queue, func() (prompt string, err error) {
-		result, err = manage.WithdrawRewind(ctx, cl, w)
-		return describeWithdrawal("This withdraws", w, result), err
-	})
+	bound, bindErr := verb.BindToPrompt(ctx, cl, agree.Dry, protocol.OpRewindWithdraw, w.Topic, w.Queue)
+	result, err := manage.WithdrawRewind(ctx, cl, w)
+	if err := cmp.Or(err, bindErr); err != nil {
+		return err
+	}
+	ok, err := agree.Ask(c, w.Queue, describeWithdrawal("This withdraws", w, result))
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -83,6 +84,18 @@ func (rt *route) scopeOf(values []string) (*binding.Scope, error) {
 		return nil, badRequest(`"binding": give one value from GET /v1/binding`)
 	}
 	return binding.Parse(bindable[rt.id], values[0])
+}
+
+// checkAtMost refuses a request that affects more messages than its parameter at_most allows, if it has that.
+func checkAtMost(atMost *uint64, count func() (uint64, error)) error {
+	if atMost == nil {
+		return nil
+	}
+	now, err := count()
+	if err != nil {
+		return err
+	}
+	return manage.CheckConfirmed(*atMost, now)
 }
 
 // attemptHeader numbers the attempts of a change that its client repeats after a lost answer.

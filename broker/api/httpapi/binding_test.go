@@ -3,6 +3,11 @@ package httpapi_test
 import (
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 func (a *api) binding(query string) string {
@@ -87,5 +92,46 @@ func TestLateAttemptUndoesNoNewerChange(t *testing.T) {
 		for _, bad := range []string{"5f", "0.1", "xyz.0", "5f.-1", "5f.4294967296"} {
 			attempt(bad).do("PUT"+schedule, body).problem(400, "BAD_REQUEST", "Millrace-Attempt")
 		}
+	})
+}
+
+func TestAnActionThatHasOutgrownItsPreviewIsRefused(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.createQueue("t", "q", "")
+		a.fill("t", 5)
+		a.ok("GET"+q+"/deletion").has("total", "5")
+		a.fill("t", 3)
+		a.do("DELETE"+q+"?at_most=5").problem(409, "FENCED", "more messages than were confirmed")
+		a.do("DELETE /v1/topics/t?at_most=5").problem(409, "FENCED", "more messages than were confirmed")
+
+		a.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"end"}`)
+		a.do("POST /v1/groups/g/seek", `{"topic":"t","to":"start","at_most":7}`).problem(409, "FENCED", "more messages than were confirmed")
+		a.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"start","at_most":8}`).has("repeated_at_most", "8")
+
+		a.ok("POST"+q+"/rewind", `{"to":"start","preview":true}`).has("total", "0")
+		a.ok("POST" + q + "/receive")
+		a.do("POST"+q+"/rewind", `{"to":"start","at_most":0}`).problem(409, "FENCED", "more messages than were confirmed")
+		a.ok("POST"+q+"/purge").has("purged", "8")
+		a.do("POST"+q+"/rewind", `{"to":"start","at_most":7}`).problem(409, "FENCED", "more messages than were confirmed")
+		a.ok("GET"+q+"/deletion").has("total", "0")
+
+		a.ok("POST"+q+"/rewind", `{"to":"start","at_most":8}`).has("messages", "8")
+		a.ok("DELETE" + q + "?at_most=8")
+		a.ok("DELETE /v1/topics/t?at_most=8")
+	})
+}
+
+func TestThePreviewOfADeletionCountsTheQueuesOwnDeadLetters(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.createQueueOfNewTopic("")
+		a.createQueue("t", "other", "")
+		a.fill("t", 2)
+		a.ok("POST"+q+"/messages/dead-letter", `{"messages":["t/0@0","t/0@1"]}`)
+		a.ok("POST /v1/topics/t/queues/other/messages/dead-letter", `{"messages":["t/0@0"]}`)
+		testenv.Sleep(time.Second)
+		require.Contains(t, a.ok("GET"+q+"/deletion").get("warnings"), "leaves 2 dead letters behind")
+		a.ok("POST /v1/topics/t/dead-letters/drop", `{"queue":"q"}`)
+		a.ok("GET"+q+"/deletion").has("warnings", "[]")
 	})
 }

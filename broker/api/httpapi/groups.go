@@ -174,6 +174,7 @@ type seekInput struct {
 	To      *position `json:"to"`
 	Offsets []uint64  `json:"offsets" range:"1-1024" doc:"Instead of to: one offset for each chosen partition, such as those of a preview."`
 	Preview bool      `query:"preview" json:"preview" doc:"Report without changing anything."`
+	AtMost  *uint64   `query:"at_most" json:"at_most" doc:"The repeated_at_most of a preview. If more messages would be read again by now, the request fails with FENCED."`
 }
 
 type seekResult struct {
@@ -212,6 +213,10 @@ func seekGroup(a admin, in *seekInput) (seekResult, error) {
 		}
 	}
 	seek, err := manage.PreviewSeek(a.ctx, a.Client, in.Group, in.Topic, to)
+	if err == nil && in.AtMost != nil {
+		repeated, _ := seek.Distance()
+		err = manage.CheckConfirmed(*in.AtMost, repeated)
+	}
 	if err == nil && !in.Preview {
 		err = seek.Apply(a.ctx, a.Client)
 	}

@@ -301,10 +301,22 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 }
 
 func previewQueueDeletion(a admin, in *queuePath) (manage.Discard, error) {
-	return manage.PreviewQueueDeletion(a.ctx, a.Client, in.Topic, in.Queue)
+	return jobs.PreviewQueueDeletion(a.ctx, a.Client, in.Topic, in.Queue)
 }
 
-func deleteQueue(a admin, in *queuePath) (noContent, error) {
+type deleteQueueInput struct {
+	queuePath
+	AtMost *uint64 `query:"at_most" doc:"The total from previewQueueDeletion. If the queue has more jobs by now, the request fails with FENCED."`
+}
+
+func deleteQueue(a admin, in *deleteQueueInput) (noContent, error) {
+	err := checkAtMost(in.AtMost, func() (uint64, error) {
+		now, err := manage.PreviewQueueDeletion(a.ctx, a.Client, in.Topic, in.Queue)
+		return now.Total, err
+	})
+	if err != nil {
+		return noContent{}, err
+	}
 	return noContent{}, a.DeleteSubscription(a.ctx, in.Topic, in.Queue)
 }
 

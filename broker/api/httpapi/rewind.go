@@ -10,10 +10,21 @@ type rewindInput struct {
 	partitionChoice
 	To      position `json:"to" required:"yes" doc:"The first message to deliver again, in each partition."`
 	Preview bool     `query:"preview" json:"preview" doc:"Report without changing anything."`
+	AtMost  *uint64  `query:"at_most" json:"at_most" doc:"The total of a preview. If more jobs would run again by now, the request fails with FENCED."`
 }
 
 func rewindQueue(a admin, in *rewindInput) (manage.RewindResult, error) {
-	return manage.Rewind(a.ctx, a.Client, client.Rewind{Topic: in.Topic, Queue: in.Queue, To: in.To.at(a.now()), Partition: in.Partition, Preview: in.Preview})
+	r := client.Rewind{Topic: in.Topic, Queue: in.Queue, To: in.To.at(a.now()), Partition: in.Partition}
+	err := checkAtMost(in.AtMost, func() (uint64, error) {
+		r.Preview = true
+		now, err := manage.Rewind(a.ctx, a.Client, r)
+		return now.Total, err
+	})
+	if err != nil {
+		return manage.RewindResult{}, err
+	}
+	r.Preview = in.Preview
+	return manage.Rewind(a.ctx, a.Client, r)
 }
 
 type withdrawRewindInput struct {

@@ -283,11 +283,19 @@ func getTopic(a admin, in *topicPath) (topic, error) {
 
 type deleteTopicInput struct {
 	topicPath
-	Force bool `query:"force" doc:"Discard messages of transactions that have not reached other topics."`
+	Force  bool    `query:"force" doc:"Discard messages of transactions that have not reached other topics."`
+	AtMost *uint64 `query:"at_most" doc:"The messages from getTopic. If the topic has more by now, the request fails with FENCED."`
 }
 
 // deleteTopic deletes a topic, and drops the cached descriptions of topics, so that no publish relies on the old one.
 func deleteTopic(a admin, in *deleteTopicInput) (noContent, error) {
+	err := checkAtMost(in.AtMost, func() (uint64, error) {
+		now, err := getTopic(a, &in.topicPath)
+		return now.Messages, err
+	})
+	if err != nil {
+		return noContent{}, err
+	}
 	defer a.sessions.TopicsChanged()
 	if in.Force {
 		return noContent{}, a.ForceDeleteTopic(a.ctx, in.Topic)

@@ -26,6 +26,9 @@ type Discard struct {
 	Consumers  uint32 `json:"consumers"`
 	Uncounted  int    `json:"uncounted_partitions,omitzero" doc:"Partitions whose figures are incomplete or missing."`
 
+	Total     uint64 `json:"total" doc:"At most this many jobs are removed. For a deletion, pass it as at_most."`
+	HadDeaths bool   `json:"-"` // so the queue may have dead letters
+
 	Summary  string   `json:"summary" doc:"The action in one sentence."`
 	Warnings []string `json:"warnings" doc:"One sentence for each further thing that it removes or keeps."`
 }
@@ -37,6 +40,7 @@ func (d *Discard) Jobs() uint64 { return d.Ready + d.Leased + d.Retrying }
 func PreviewPurge(ctx context.Context, cl *client.Client, topic, queue string) (Discard, error) {
 	d, sum, err := askDiscard(ctx, cl, topic, queue)
 	d.Batches = sum.PurgedBatches
+	d.Total = d.Jobs() + d.Unexamined
 	d.Summary = fmt.Sprintf("This discards %s of the queue %s of %s (%s).",
 		display.Count(d.Jobs(), "unsettled message"), queue, topic, d.states())
 	d.Warnings = d.furtherRemovals()
@@ -53,6 +57,7 @@ func NotPurged(held activity.Held) string { return fmt.Sprintf("Not purged: %s."
 func PreviewQueueDeletion(ctx context.Context, cl *client.Client, topic, queue string) (Discard, error) {
 	d, sum, err := askDiscard(ctx, cl, topic, queue)
 	d.Batches = sum.Batches
+	d.Total = d.Jobs() + d.Unexamined + d.Held
 	d.Warnings = d.furtherRemovals()
 	states := d.states()
 	if d.Held > 0 {
@@ -92,6 +97,7 @@ func askDiscard(ctx context.Context, cl *client.Client, topic, queue string,
 		sum.PurgedBatches += c.PurgedBatches
 	}
 	d.Held, d.Consumers = sum.Held, info.Consumers
+	d.HadDeaths = info.Counts.Dead > 0
 	return d, sum, nil
 }
 

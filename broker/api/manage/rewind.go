@@ -13,7 +13,8 @@ type RewindResult struct {
 	Messages   uint64             `json:"messages" doc:"At most this many finished messages run again."`
 	Waiting    uint64             `json:"waiting" doc:"The ready and retrying jobs, which start over with all their attempts."`
 	Match      string             `json:"match,omitzero" doc:"The queue's filter."`
-	Running    uint64             `json:"running,omitzero" doc:"The queue's leased jobs. A partition begins its replay when its own have ended."`
+	Running    uint64             `json:"running,omitzero" doc:"The queue's leased jobs. A partition begins its replay when its own have ended, and replays them too."`
+	Total      uint64             `json:"total" doc:"At most this many jobs run again: messages and running. Pass that of a preview as at_most."`
 	Time       string             `json:"time,omitzero" doc:"The time that the position was understood as, in UTC. Absent if the position is no time."`
 	Partitions []RewoundPartition `json:"partitions"`
 }
@@ -32,7 +33,12 @@ func Rewind(ctx context.Context, c *client.Client, r client.Rewind) (result Rewi
 	result.Time = TimeOf(r.To)
 	// This comes first, because replayed jobs would count as running. A user who may not describe the queue can still rewind it.
 	if info, err := c.DescribeSubscription(ctx, r.Topic, r.Queue); err == nil {
-		result.Match, result.Running = info.Spec.Match, info.Counts.Leased
+		result.Match = info.Spec.Match
+		for _, p := range info.Partitions {
+			if r.Partition == nil || *r.Partition == p.Partition {
+				result.Running += p.Counts.Leased
+			}
+		}
 	}
 	done, err := c.RewindQueue(ctx, r)
 	for _, p := range done {
@@ -40,5 +46,6 @@ func Rewind(ctx context.Context, c *client.Client, r client.Rewind) (result Rewi
 		result.Waiting += p.Waiting
 		result.Partitions = append(result.Partitions, RewoundPartition(p))
 	}
+	result.Total = result.Messages + result.Running
 	return result, err
 }

@@ -40,15 +40,22 @@ func PreviewSeek(ctx context.Context, cl *client.Client, group, topic string,
 }
 
 // Apply moves the group to the previewed offsets, so that a position such as the end does not skip what has arrived
-// since. The start is resolved again, because retention may have removed its offset.
-func (s *Seek) Apply(ctx context.Context, cl *client.Client) (err error) {
+// since.
+func (s *Seek) Apply(ctx context.Context, cl *client.Client) error { return s.repeat(ctx, cl, false) }
+
+// Refresh reads the group's offsets again, which its members may have advanced. The previewed offsets stay.
+func (s *Seek) Refresh(ctx context.Context, cl *client.Client) error { return s.repeat(ctx, cl, true) }
+
+// repeat sends the seek with the previewed offsets. The start is resolved again, because retention may have removed
+// its offset.
+func (s *Seek) repeat(ctx context.Context, cl *client.Client, preview bool) (err error) {
 	for i := range min(len(s.to), len(s.Moves)) {
 		s.to[i].Position = protocol.At(s.Moves[i].After)
 		if s.Moves[i].After == s.starts[s.to[i].Partition] {
 			s.to[i].Position = protocol.Start
 		}
 	}
-	s.Moves, err = cl.SeekGroup(ctx, s.group, s.topic, s.to, false)
+	s.Moves, err = cl.SeekGroup(ctx, s.group, s.topic, s.to, preview)
 	return err
 }
 

@@ -108,7 +108,13 @@ func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic stri
 		return err
 	}
 	warnOfQueue(ctx, c, cl, topic, group)
-	ok, err := agree.Ask(c, group, preview(&info, topic, plan))
+	const unlimited = "Messages that the group reads until you answer are read again too. To prevent that, stop its members first."
+	ok, err := agree.AskCounted(c, group, preview(&info, topic, plan), unlimited, func() (verb.Preview, error) {
+		if err := plan.Refresh(ctx, cl); err != nil {
+			return verb.Preview{}, advise(ctx, c, cl, topic, err)
+		}
+		return preview(&info, topic, plan), nil
+	})
 	if err != nil {
 		return err
 	}
@@ -136,7 +142,7 @@ func warnOfQueue(ctx context.Context, c *cli.Call, cl *client.Client, topic, nam
 
 // preview returns the confirmation prompt of groups seek: a table of the old and new offsets, and a warning if the
 // group has running members.
-func preview(info *protocol.GroupInfo, topic string, plan *manage.Seek) string {
+func preview(info *protocol.GroupInfo, topic string, plan *manage.Seek) verb.Preview {
 	var w strings.Builder
 	_ = moveRows(&cli.Call{World: cli.World{Stdout: &w}}, topic, plan.Moves) // a builder does not fail
 	fmt.Fprintf(&w, "This moves group %s", cli.Printable(info.Summary.Name))
@@ -146,7 +152,7 @@ func preview(info *protocol.GroupInfo, topic string, plan *manage.Seek) string {
 	repeated, skipped := plan.Distance()
 	fmt.Fprintf(&w, ".\nIt will read at most %s again, and skip at most %d.",
 		cli.Plural(int(repeated), "message"), skipped)
-	return w.String()
+	return verb.Preview{Text: w.String(), Messages: repeated}
 }
 
 // moveRows prints each partition's offset before and after a seek, and the difference. A partition without an earlier

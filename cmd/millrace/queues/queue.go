@@ -356,19 +356,20 @@ func withWarnings(text string, warnings []string) string {
 // removeSubscription deletes a queue after confirmation, and prints how many unsettled messages it had.
 func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	topic, name := c.Args[0], c.Args[1]
-	d, err := manage.PreviewQueueDeletion(ctx, cl, topic, name)
-	if err != nil {
-		return verb.AdviseSubscription(topic, name, err)
+	var d manage.Discard
+	preview := func() (_ verb.Preview, err error) {
+		d, err = jobs.PreviewQueueDeletion(ctx, cl, topic, name)
+		return verb.Preview{Text: withWarnings(d.Summary, d.Warnings), Messages: d.Total}, verb.AdviseSubscription(topic, name, err)
 	}
-	ok, err := agree.Ask(c, name, withWarnings(d.Summary, d.Warnings))
+	shown, err := preview()
+	if err != nil {
+		return err
+	}
+	ok, err := agree.AskCounted(c, name, shown, "Jobs that arrive until you answer are removed too.", preview)
 	if err != nil {
 		return err
 	}
 	if ok {
-		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
-		if now, err := manage.PreviewQueueDeletion(ctx, cl, topic, name); err == nil {
-			d = now
-		}
 		// A queue that is already gone is the wanted result.
 		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
 			return err

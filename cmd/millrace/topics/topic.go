@@ -356,18 +356,20 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	for _, n := range removed.Unavailable {
 		verb.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
 	}
-	records := countedRecords(removed.Records, len(removed.Unavailable))
 	if !dry && !yes {
-		what := fmt.Sprintf("This permanently removes %s with %s and %s (%s).",
-			name, cli.Plural(removed.Partitions, "partition"), records, cli.HumanSize(int64(removed.Bytes)))
-		if _, err := new(verb.Consent).Ask(c, name, what); err != nil {
+		recount := func() (verb.Preview, error) {
+			now, err := countRemoval(ctx, cl, name)
+			if err == nil && len(now.Unavailable) <= len(removed.Unavailable) {
+				removed = now
+			}
+			return removed.preview(), err
+		}
+		const unlimited = "Records that arrive until you answer are removed too."
+		if _, err := new(verb.Consent).AskCounted(c, name, removed.preview(), unlimited, recount); err != nil {
 			return err
 		}
-		// Records may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
-		if now, err := countRemoval(ctx, cl, name); err == nil && len(now.Unavailable) <= len(removed.Unavailable) {
-			removed, records = now, countedRecords(now.Records, len(now.Unavailable))
-		}
 	}
+	records := countedRecords(removed.Records, len(removed.Unavailable))
 	if !dry {
 		remove := cl.DeleteTopic
 		if force {
@@ -395,6 +397,13 @@ type removal struct {
 	DryRun     bool   `json:"dry_run"`
 
 	Unavailable []uint32 `json:"unavailable_partitions,omitempty"` // not counted in Records and Bytes
+}
+
+// preview is the question of topics rm.
+func (r *removal) preview() verb.Preview {
+	text := fmt.Sprintf("This permanently removes %s with %s and %s (%s).", r.Topic, cli.Plural(r.Partitions, "partition"),
+		countedRecords(r.Records, len(r.Unavailable)), cli.HumanSize(int64(r.Bytes)))
+	return verb.Preview{Text: text, Messages: r.Records}
 }
 
 // countRemoval counts the records and bytes that deleting a topic would remove, and lists the partitions that cannot be

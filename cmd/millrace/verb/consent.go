@@ -54,6 +54,30 @@ func (a *Consent) Ask(c *cli.Call, name, what string) (ok bool, err error) {
 	}
 }
 
+// Preview describes an action that affects whatever has arrived by the time it runs, such as a deletion.
+type Preview struct {
+	Text     string
+	Messages uint64 // that the action affects
+}
+
+// AskCounted is Ask for such an action. After the answer it calls recount, and asks once more if the action has grown.
+// That question adds the sentence unlimited, which must say that further messages are affected too, because on a busy
+// topic no number would hold until the answer.
+func (a *Consent) AskCounted(c *cli.Call, name string, shown Preview, unlimited string, recount func() (Preview, error)) (ok bool, err error) {
+	ok, err = a.Ask(c, name, shown.Text)
+	if !ok || a.yes {
+		return ok, err
+	}
+	now, err := recount()
+	if err != nil {
+		return false, err
+	}
+	if now.Messages <= shown.Messages {
+		return true, nil
+	}
+	return a.Ask(c, name, "Nothing was done yet, because this now affects more than was shown.\n"+now.Text+"\n"+unlimited)
+}
+
 // Verb chooses the word for what was done, or would be.
 func (a *Consent) Verb(done, would string) string {
 	if a.Dry {
