@@ -2,9 +2,9 @@
 
 // Problem is an error response. Status 0 means that the broker did not answer.
 export class Problem extends Error {
-  constructor({ status, code, detail, hint }) {
+  constructor({ status, code, detail, hint, setting }) {
     super(hint && status !== 401 ? `${detail} (${hint})` : detail);
-    Object.assign(this, { status, code });
+    Object.assign(this, { status, code, setting });
   }
 }
 
@@ -54,7 +54,7 @@ export const send = (method, target, body, { changes = !body?.preview, signal } 
 // bound returns a send that affects only what exists now. Call it before reading what the user is asked to confirm.
 export async function bound(operation, topic, name) {
   const { binding } = await get('/binding', { operation, topic, name });
-  return (method, target, body) => send(method, withQuery(target, { binding }), body);
+  return (method, target, body, query) => send(method, withQuery(target, { ...query, binding }), body);
 }
 
 // boundAt is bound for the path of a topic or a queue.

@@ -44,11 +44,20 @@ function leave() {
   document.querySelectorAll('dialog').forEach(dialog => dialog.close());
 }
 
+const slowPage = 500; // ms
+
+function showWaiting() {
+  delete main.dataset.page;
+  fill(main, h('p.empty', { 'aria-busy': 'true' }, 'Waiting for the broker…'));
+}
+
 async function show() {
   leave();
   const view = (current = new View(location.hash));
   const [pattern, page, section] = routes.find(([pattern]) => pattern.test(view.path)) ?? [];
   for (const a of document.querySelectorAll('aside nav a')) a.ariaCurrent = a.hash === `#${section}` ? 'page' : null;
+  // The previous page must not stay under the new address while the broker is slow.
+  const waiting = setTimeout(() => view.signal.aborted || main.dataset.page === view.href() || showWaiting(), slowPage);
   let account;
   try {
     showAccount((account = await view.get('/me')));
@@ -64,6 +73,8 @@ async function show() {
     // A node without a quorum cannot always check a login of the cluster, but it can give one of its own.
     fill(main, note(error.message, 'bad'), !account && error.code === 'NO_QUORUM' && actions(button('Log in on this node', showLogin)));
     if (error.status === 0 || error.status >= 500) setTimeout(() => view.signal.aborted || show(), 2000);
+  } finally {
+    clearTimeout(waiting);
   }
   main.dataset.page = view.href();
   document.title = [main.querySelector('h1')?.textContent, 'millrace'].filter(Boolean).join(' · ');
@@ -139,7 +150,7 @@ element('search').addEventListener('submit', event => {
   const { text } = formValues(event.target); // spaces can be part of a key
   const place = parseAddress(text.trim());
   event.target.reset();
-  current.go(place ? withQuery('/trace', place) : withQuery('/search', { text }));
+  current.go(place ? withQuery('/trace', { ...place, text }) : withQuery('/search', { text }));
 });
 
 element('menu').addEventListener('click', event => showMenu(event.target.ariaExpanded !== 'true'));

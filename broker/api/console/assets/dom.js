@@ -193,7 +193,7 @@ export function copyButton(label, text) {
 // While submit runs, nothing closes the dialog, because a request that was sent cannot be taken back.
 // A readOnly dialog changes nothing, so it can always be closed. That aborts the signal which submit also gets.
 // ask resolves to the result of submit, or to undefined if the user cancels.
-export function ask({ title, body, confirm, danger, readOnly, submit }) {
+export function ask({ title, body, confirm, dismiss = 'Cancel', danger, readOnly, submit }) {
   const { promise, resolve } = Promise.withResolvers();
   const lifetime = new AbortController();
   const finish = result => {
@@ -233,7 +233,7 @@ export function ask({ title, body, confirm, danger, readOnly, submit }) {
 
   const failure = stack();
   const progress = h('span.muted', { role: 'status' });
-  const cancel = h('button', { type: 'button', autofocus: danger, onclick: e => isRepeatedClick(e) || finish() }, 'Cancel');
+  const cancel = h('button', { type: 'button', autofocus: danger, onclick: e => isRepeatedClick(e) || finish() }, dismiss);
   const accept = h(danger ? 'button.danger' : 'button.primary',
     { type: 'submit', onclick: e => isRepeatedClick(e) && e.preventDefault() }, confirm);
   const controls = h('fieldset.stack', {}, h('h2', {}, title), body, failure);

@@ -13,11 +13,23 @@ function bytesOf(object, name) {
 
 const hex = data => Array.from(data, b => b.toString(16).padStart(2, '0')).join(' ');
 
-// preview shows the start of a key or value. Bytes that are not UTF-8 are shown in hex.
+const keyEnd = 8; // characters
+
+// keyText shows a key. A long one is cut before its end, because keys often differ only there.
+function keyText(key, limit) {
+  const characters = Array.from(key);
+  const end = characters.length > 2 * keyEnd ? characters.splice(-keyEnd) : [];
+  const isCut = characters.length + end.length > limit;
+  const start = characters.slice(0, limit - end.length).join('');
+  return h('span.mono.key', { title: key }, h('span', {}, start, isCut && '…'), end.join(''));
+}
+
+// preview shows a key, or the start of a value. Bytes that are not UTF-8 are shown in hex.
 export function preview(object, name, limit = 200) {
-  const shown = (text, isCut) => h(`span.mono.${name}`, { title: name === 'key' && object.key }, text, isCut && '…');
+  const shown = (text, isCut) => h(`span.mono.${name}`, {}, h('span', {}, text, isCut && '…'));
   const text = object[name];
-  if (typeof text === 'string') return text === '' ? muted('empty') : shown(text.slice(0, limit), text.length > limit);
+  if (text === '') return muted('empty');
+  if (typeof text === 'string') return name === 'key' ? keyText(text, limit) : shown(text.slice(0, limit), text.length > limit);
   const data = bytesOf(object, name);
   const most = Math.floor(limit / 3);
   if (data) return [badge('binary'), ' ', shown(hex(data.subarray(0, most)), data.length > most)];

@@ -1,6 +1,6 @@
 // What several pages know about a queue and its jobs.
 import { path, withQuery } from './api.js';
-import { link, note } from './dom.js';
+import { badge, link, note } from './dom.js';
 import { addressText } from './message.js';
 
 export const unsettled = ({ counts, behind_transaction: held = 0 }) => counts.ready + counts.leased + counts.retrying + held;
@@ -13,6 +13,14 @@ export const queueLink = (q, text = q.name) => link(path`/topics/${q.topic}/queu
 export const stateTones = { ready: 'accent', leased: 'violet', waiting: 'violet', retrying: 'warn', acked: 'good', dead: 'bad' };
 
 // The functions below take a job's status.
+
+// stateBadge tells apart the outcomes that share a state.
+export function stateBadge(job) {
+  if (job.filtered) return badge('filtered');
+  if (job.superseded_by) return badge('replaced');
+  if (job.state === 'expired' && /^purged( by |$)/.test(job.error)) return badge('purged');
+  return badge(job.state, stateTones[job.state]);
+}
 
 export const queuePath = job => path`/topics/${job.topic}/queues/${job.queue}`;
 

@@ -1,5 +1,6 @@
 // Sending a stored message again.
 import { publishLine } from './api.js';
+import { confirmNewTopic } from './confirm.js';
 import { ask, button, field, note, notify } from './dom.js';
 import { address } from './format.js';
 import { asLine, isReadable } from './message.js';
@@ -18,6 +19,7 @@ async function resend(view, m) {
     const line = { ...asLine(m), value };
     line.headers = line.headers.filter(({ name }) => !originHeaders.includes(name) && !(name === idHeader && id === 'remove'));
     if (partition) line.partition = Number(partition);
+    await confirmNewTopic(view, topic.trim());
     // The broker deduplicates only a line with the field id, whatever its headers are.
     return { topic: topic.trim(), ...await publishLine(topic.trim(), line) };
   };

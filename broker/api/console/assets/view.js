@@ -45,8 +45,9 @@ export class View {
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
   // With scans, a slow load makes the pause longer, to 100 times its duration or maxScanPause,
   // and a broker with many topics is read again only on request.
+  // With costly, a slow load makes the pause longer in the same way, but without a limit.
   // A region that may be out of date says so, unless its content is fixed.
-  live(seconds, load, render, { scans = false, fixed = false } = {}) {
+  live(seconds, load, render, { scans = false, costly = false, fixed = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
     let shown, shownAt, age, timer, latest = 0;
     const showAge = (reason = '') => {
@@ -64,7 +65,9 @@ export class View {
           const began = performance.now();
           const [data, manual] = await Promise.all([load(), scans && this.#hasManyTopics()]);
           if (turn !== latest) return;
-          if (scans) pause = manual ? 0 : Math.max(pause, Math.min((performance.now() - began) / 10, maxScanPause));
+          const rest = (performance.now() - began) / 10;
+          if (scans) pause = manual ? 0 : Math.max(pause, Math.min(rest, maxScanPause));
+          if (costly) pause = Math.max(pause, rest);
           const text = JSON.stringify([data]);
           const heldBack = text !== shown && !forced && region.querySelector('.detail');
           if (heldBack) showAge('It has changed, but is not redrawn while a row is open.');
@@ -72,7 +75,7 @@ export class View {
             age?.remove();
             if (text !== shown) fill(region, render(data));
             [shown, shownAt] = [text, new Date()];
-            if (!pause) showAge();
+            if (!pause || (costly && pause > maxScanPause)) showAge();
           }
         } else pause ||= 2;
       } catch (error) {

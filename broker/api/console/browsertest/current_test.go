@@ -45,8 +45,10 @@ func TestPagesAreCurrentOrSayThatTheyAreNot(t *testing.T) {
 	_, err = c.PurgeSubscription(t.Context(), "orders", "mailer")
 	require.NoError(t, err)
 	b.open("/queues")
-	b.see("th", "Purged")
+	b.see("td", "purged")
 	b.click("main a", "mailer")
 	b.see(".tiles", "Purged")
 	b.seeNo(".tiles", "Expired")
+	b.click(".tabs a", "Finished")
+	b.see("td .badge", "purged")
 }

@@ -86,3 +86,29 @@ func TestNamesOf100CharactersFit(t *testing.T) {
 	b.until(`find('td a', %s).dispatchEvent(new MouseEvent('mouseover', { bubbles: true }))`, longGroup)
 	b.see(fmt.Sprintf("td[title=%q]", longGroup), "")
 }
+
+func TestListsOfLongNamesAndKeysFit(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	ensureTopic(t, server.Client, longTopic, client.TopicPartitions(1))
+	for i := range 3 {
+		publish(t, server.Client, client.Message{Topic: longTopic, Key: []byte(longName(fmt.Sprint("/key", i))), Value: []byte("1")})
+	}
+	work(t, server.Client, longTopic, longQueue, 1, succeed)
+	_, err := server.PurgeSubscription(t.Context(), longTopic, longQueue)
+	require.NoError(t, err)
+	publish(t, server.Client, client.Message{Topic: longTopic, Key: []byte(longName("/key3")), Value: []byte("1")})
+	b := startBrowser(t, server.url())
+	b.until(`(observer.disconnect(), fetch(%s, { method: 'PUT', body: %s }).then(r => r.ok || Promise.reject(r.status)))`,
+		"v1/topics/"+longTopic+"/cron/"+longName("report"), `{"cron":"0 9 * * MON-FRI","zone":"America/Argentina/Buenos_Aires"}`)
+
+	for _, page := range []struct{ name, path, wanted string }{
+		{"queues", "/queues", longQueue + "|" + longTopic + "|2 purged"},
+		{"schedules", "/schedules", longName("report") + "|" + longTopic + "|Run now"},
+		{"messages", "/topics/" + longTopic, "/key0|/key3"},
+		{"jobs", "/topics/" + longTopic + "/queues/" + longQueue, "/key3"},
+		{"keys", "/topics/" + longTopic + "/keys", "/key0|/key3"},
+	} {
+		b.open(page.path)
+		b.assertFits("long-"+page.name, page.wanted)
+	}
+}

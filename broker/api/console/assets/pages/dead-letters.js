@@ -50,6 +50,13 @@ const letterDetail = d => content(d, [['Error', d.error && mono(d.error)], ['Ori
   ['First delivery', d.first_delivery && time(d.first_delivery)], ['Last delivery', d.last_delivery && time(d.last_delivery)], ['Last holder', d.last_holder],
   ['Redriven', d.redriven > 0 && plural(d.redriven, 'time')], ['Missing', d.incomplete]]);
 
+// distinctLine returns a line that tells the error of a reason from the others with the same summary, if there are any.
+function distinctLine(reason, all) {
+  const linesOf = r => r.filter.split(/\r?\n/);
+  const alike = all.filter(r => r !== reason && r.reason === reason.reason && errorLine(r) === errorLine(reason));
+  return linesOf(reason).slice(1).find(line => alike.some(r => !linesOf(r).includes(line)));
+}
+
 // deadLetterList shows the dead letters of a topic, or of one of its queues.
 export function deadLetterList(view, topic, lacks, ownQueue) {
   const queue = ownQueue ?? (view.query.queue || undefined);
@@ -65,11 +72,12 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
     button(`Redrive${suffix}`, () => moveLetters(view, topic, 'redrive', { queue, group, contains, match, ...filter() }), { denied }),
     button(`Drop${suffix}`, () => moveLetters(view, topic, 'drop', { queue, group, contains, match, ...filter() }), { kind: 'danger', denied }));
   const failedIn = ({ queues = [], groups = [] }) => [...queues.map(queueLink), ...groups.map(groupLink)].map((name, i) => [i > 0 && ', ', name]);
-  const errorLink = r => link(view.href({ pattern: r.filter, after: undefined }),
+  const errorLink = (r, all) => link(view.href({ pattern: r.filter, after: undefined }),
     h('div.mono.outcome', { title: r.error, 'aria-current': r.filter === pattern && 'true' },
-      errorLine(r) || 'none given'));
-  const reasons = [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
-    ['Error', errorLink, 'wide'],
+      errorLine(r) || 'none given'),
+    h('div.mono.line', { title: r.error }, distinctLine(r, all)));
+  const reasons = all => [['Count', r => count(r.count), 'number'], ['Reason', r => badge(r.reason, 'bad')],
+    ['Error', r => errorLink(r, all), 'wide'],
     ['Queue', failedIn, 'brief.wrap'], ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const failure = d => [d.flow_cancelled && [badge('cancelled', 'warn'), ' '], errorText(d) || mono(d.reason)];
   const origin = d => [traceLink(d.origin || d.dead_letter), ' ',
@@ -100,15 +108,15 @@ export function deadLetterList(view, topic, lacks, ownQueue) {
   return [
     view.filters('Search', field('Error, key or value contains', 'contains', { value: contains }), headerField(view), !ownQueue && field('Queue', 'queue', { value: queue }),
       !ownQueue && field('Group', 'group', { value: group }), clearsPattern),
-    view.live(30, loadReasons, list => [omitted(list),
+    view.live(3, loadReasons, list => [omitted(list),
       card(`${plural(list.total, searches ? 'matching dead letter' : 'dead letter')}${list.truncated || list.unavailable ? ' or more' : ''}`,
-        table(reasons, list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), searches ? ' all matches' : ' all'))]),
-    view.live(30, () => view.get(target, { queue, group, pattern, contains, match, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
+        table(reasons(list.reasons), list.reasons, orUnknown(list, emptyText(list))), list.total > 0 && buttons(() => ({}), searches ? ' all matches' : ' all'))], { costly: true }),
+    view.live(3, () => view.get(target, { queue, group, pattern, contains, match, after, limit: 50, partial: true }), ({ dead_letters: list, next }) => {
       const shown = table([selection.column(list), ...letters], list, next ? 'No match among these letters. The next page continues the search.' : 'No dead letter matches.', letterDetail);
       return Boolean(list.length > 0 || pattern || after || next) &&
         card(pattern ? 'Messages with the selected error' : 'Messages', [list.length > 0 && selection.bar(buttons(() => ({ letters: selection.ids }), ' selected')), shown],
           pattern && link(view.href({ pattern: undefined, after: undefined }), 'Show all'), view.pager(next));
-    }),
+    }, { costly: true }),
   ];
 }
 

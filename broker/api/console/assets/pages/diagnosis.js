@@ -27,12 +27,14 @@ const remedies = {
 
 function remedyLinks(view, q, target, lacks) {
   const resume = () => send('POST', `${target}/resume`, {}).then(() => view.refresh());
+  const dead = link(`${target}/finished?state=dead`, 'Show the dead jobs');
+  const failedJobsAreDead = q.state === 'failing' && q.dead > 0;
   const places = {
     workers: link(`${target}/workers`, 'Check the workers'),
     settings: link(`${target}/settings`, 'Change the settings'),
     running: link(`${target}?state=leased`, 'Show the running jobs'),
-    retrying: link(`${target}?state=retrying`, 'Show the retrying jobs'),
-    dead: link(`${target}/finished?state=dead`, 'Show the dead jobs'),
+    retrying: q.retrying > 0 ? link(`${target}?state=retrying`, 'Show the retrying jobs') : failedJobsAreDead && dead,
+    dead,
     expired: link(`${target}/finished?state=expired`, 'Show the expired jobs'),
     activity: link(`${target}/activity`, 'Show the last minute'),
     topic: link(path`/topics/${q.topic}/settings`, "Check the topic's settings"),

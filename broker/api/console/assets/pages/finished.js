@@ -1,14 +1,14 @@
 // The finished jobs of a queue, with their results.
-import { badge, card, field, h, link, mono, muted, table } from '../dom.js';
+import { card, field, h, link, mono, muted, table } from '../dom.js';
 import { address, bytes, relative, time } from '../format.js';
 import { headerField, keyColumn, searchContinues } from '../headers.js';
 import { addressText, content, errorText, outcomeCell, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
-import { jobHref, stateTones } from '../queue.js';
+import { jobHref, stateBadge } from '../queue.js';
 import { resendButton } from '../resend.js';
 import { jobResult } from './job.js';
 
-const states = [['', 'any but filtered'], 'acked', 'dead', 'expired', 'cancelled', 'filtered'];
+const states = [['', 'any but filtered'], 'acked', 'dead', ['expired', 'expired, purged or replaced'], 'cancelled', 'filtered'];
 
 function outcome(job) {
   if (job.result) return mono(job.result.slice(0, 200));
@@ -20,7 +20,7 @@ function outcome(job) {
 
 const columns = view => [
   ['Job', j => link(jobHref(j), addressText(address(j)))],
-  ['State', j => (j.filtered ? badge('filtered') : badge(j.state, stateTones[j.state]))],
+  ['State', stateBadge],
   ['Ended', j => h('span', { title: time(j.ended_at) }, relative(j.ended_at))],
   ['Attempts', j => j.attempts, 'number'],
   keyColumn(view),

@@ -1,6 +1,7 @@
 // The list of consumer groups, and one group.
 import { bound, path } from '../api.js';
 import { Chart } from '../chart.js';
+import { askCounted } from '../confirm.js';
 import { ask, badge, button, card, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
 import { compact, count, duration, plural, relative, timeHelp, understoodTime } from '../format.js';
 import { traceLink } from '../message.js';
@@ -42,13 +43,16 @@ async function seek(view, name) {
     },
   });
   if (!plan) return;
-  const { repeated_at_most: again, skipped_at_most: skipped } = plan;
-  const done = await ask({
-    title: `Seek ${name}`, confirm: 'Seek', danger: true,
-    body: [plan.time && note(understoodTime(plan.time)),
-      note(`The group will read ${atMost(again > 0, plural(again, 'message'))} of ${plan.request.topic} again, and skip ${atMost(skipped > 0, count(skipped))}.`, 'warn'),
-      table([['Partition', p => p.partition], ['Committed', p => count(p.before), 'number'], ['New offset', p => count(p.after), 'number']], plan.partitions)],
-    submit: () => plan.sendBound('POST', `${target}/seek`, { ...plan.request, to: undefined, offsets: plan.partitions.map(p => p.after) }),
+  const offsets = plan.partitions.map(p => p.after);
+  const request = fields => plan.sendBound('POST', `${target}/seek`, { ...plan.request, to: undefined, offsets, ...fields });
+  const describe = ({ repeated_at_most: again, skipped_at_most: skipped, partitions }) => [plan.time && note(understoodTime(plan.time)),
+    note(`The group will read ${atMost(again > 0, plural(again, 'message'))} of ${plan.request.topic} again, and skip ${atMost(skipped > 0, count(skipped))}.`, 'warn'),
+    table([['Partition', p => p.partition], ['Committed', p => count(p.before), 'number'], ['New offset', p => count(p.after), 'number']], partitions)];
+  const done = await askCounted({
+    title: `Seek ${name}`, confirm: 'Seek',
+    plan, preview: () => request({ preview: true }), describe, countOf: moves => moves.repeated_at_most,
+    unlimited: 'Messages that the group reads until you confirm are read again too. To prevent that, stop its members first.',
+    submit: limit => request({ at_most: limit }),
   });
   if (!done) return;
   notify(`Moved the offsets of ${plural(done.partitions.length, 'partition')}.`);

@@ -1,9 +1,9 @@
 // One job: its status and its flow.
 import { path, send, withQuery } from '../api.js';
-import { ask, badge, button, card, empty, facts, field, fill, h, heading, link, mono, note, notify } from '../dom.js';
+import { ask, button, card, empty, facts, field, fill, h, heading, link, mono, note, notify } from '../dom.js';
 import { bytes, count, parseAddress, plural, time } from '../format.js';
 import { traceLink, valueViewer } from '../message.js';
-import { jobLink, jobName, jobQuery, position, queuePath, stateTones } from '../queue.js';
+import { jobLink, jobName, jobQuery, position, queuePath, stateBadge } from '../queue.js';
 import { flowCard, flowLoader, isRunning } from './flow.js';
 
 // jobResult shows a job's result. A large one is loaded on request.
@@ -28,7 +28,7 @@ function continuation({ continued, continued_by: next, parts }) {
 
 export function statusCard(view, job, ...extras) {
   return card(['Now in ', link(queuePath(job), job.queue)], h('div.pad', {}, facts([
-    ['State', badge(job.state, stateTones[job.state])], ['Filtered', job.filtered && "It did not match the queue's filter, and has not run."],
+    ['State', stateBadge(job)], ['Filtered', job.filtered && "It did not match the queue's filter, and has not run."],
     ['Progress', job.progress && mono(job.progress)],
     ['Attempts', count(job.attempts)], ['Next attempt', job.next_attempt && time(job.next_attempt)],
     ['Worker', job.holder], ['Leased until', job.lease_until && time(job.lease_until)], ['Ended', job.ended_at && time(job.ended_at)],

@@ -1,7 +1,8 @@
 // The messages of a topic: search, live tail and publishing.
 import { apiURL, path, publish, readMessages } from '../api.js';
+import { confirmNewTopic } from '../confirm.js';
 import { actions, ask, badge, button, card, field, fill, link, muted, note, notify, stack, table, tableRow } from '../dom.js';
-import { address, plural, time } from '../format.js';
+import { address, count, plural, time } from '../format.js';
 import { headerColumn, headerColumns, headerField } from '../headers.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
 import { omitted, orUnknown, outageOf, unreadable } from '../partial.js';
@@ -60,16 +61,20 @@ function foundMessages(view, topic, detail) {
     const facts = await view.get(path`/topics/${topic}`).catch(error => (error.status === 403 ? { partitions: [] } : Promise.reject(error)));
     const outage = outageOf(facts);
     if (partition && outage.unavailable?.[0].partitions.includes(Number(partition))) return { messages: [], ...outage };
-    const query = { from, key, contains, match, cursor: after, limit: pageSize };
+    // A link, such as that of a group's commit, may name an offset that has been removed.
+    const start = facts.partitions[partition]?.start;
+    const removedBefore = /^\d+$/.test(from) && Number(from) < start ? start : undefined;
+    const query = { from: removedBefore ? 'start' : from, key, contains, match, cursor: after, limit: pageSize };
     const separately = !partition && (outage.unavailable || after?.includes(','));
-    return separately ? readEach(view, facts, query) : readMessages(topic, { ...query, partition }, view.signal);
+    return separately ? readEach(view, facts, query) : { ...await readMessages(topic, { ...query, partition }, view.signal), removedBefore };
   };
-  return view.live(0, load, ({ messages, cursor, more, ...outage }) => {
+  return view.live(0, load, ({ messages, cursor, more, removedBefore, ...outage }) => {
     const none = more ? 'No match in this part of the topic. The next page continues the search.'
       : orUnknown(outage, 'No message matches.');
     const title = `${plural(messages.length, 'message')}${messages.length > 1 ? ', oldest first' : ''}`;
     const links = view.pager(more && cursor);
-    return [omitted(outage), messageCard(view, title, messages.toSorted(byTime), none, detail, links)];
+    const removed = removedBefore && note(`The messages before offset ${count(removedBefore)} have been removed.`, 'warn');
+    return [omitted(outage), removed, messageCard(view, title, messages.toSorted(byTime), none, detail, links)];
   });
 }
 
@@ -86,11 +91,18 @@ function liveTail(view, topic, detail) {
   const rows = list.querySelector('tbody');
   const state = actions();
   const failure = stack();
-  let source, cursor, arrived = [], paused = false;
+  let source, cursor, arrived = [], paused = false, connection;
+
+  // Rows would move an opened one away, so they are held back as during a pause.
+  const holdReason = () => (paused && 'Paused') || (rows.querySelector('.detail') && 'Paused while a row is open');
+  const showState = () => {
+    const [text, tone] = holdReason() ? [holdReason(), 'warn'] : connection ?? [];
+    if (text && state.textContent !== text) fill(state, badge(text, tone));
+  };
 
   const connect = () => {
     source = new EventSource(apiURL(path`/topics/${topic}/messages`, { partition, key, contains, match, cursor }));
-    source.onopen = () => fill(state, badge('Live', 'good'));
+    source.onopen = () => { connection = ['Live', 'good']; };
     const resumed = event => { cursor = event.lastEventId; fill(failure); };
     source.addEventListener('cursor', resumed);
     source.addEventListener('reset', event => {
@@ -106,7 +118,7 @@ function liveTail(view, topic, detail) {
       fill(failure, note(JSON.parse(event.data).detail, 'bad'));
     });
     source.onerror = () => {
-      fill(state, badge('Reconnecting', 'warn'));
+      connection = ['Reconnecting', 'warn'];
       if (source.readyState === EventSource.CLOSED) explain();
     };
   };
@@ -125,7 +137,8 @@ function liveTail(view, topic, detail) {
   let ticks = 0;
   const timer = setInterval(() => {
     if (source.readyState === EventSource.CLOSED && ++ticks % 12 === 0) connect();
-    if (paused || rows.querySelector('.detail')) return;
+    showState();
+    if (holdReason()) return;
     rows.prepend(...arrived.splice(0).slice(-tailSize).reverse().map(line => tableRow(columns, JSON.parse(line), detail)));
     while (rows.children.length > tailSize) rows.lastChild.remove();
   }, 250);
@@ -157,7 +170,10 @@ export async function publishMessage(view, topic) {
     body: [field('Key', 'key'), field('Value', 'value', { multiline: true }), field('Headers', 'headers', { multiline: true, placeholder: 'name: value or name=value, one on each line' }),
       field('Priority', 'priority', { value: 'normal', choices: ['critical', 'high', 'normal', 'low', 'background'] }),
       field('Delay', 'delay', { placeholder: 'none; for example 5m' })],
-    submit: ({ value, headers, ...query }) => publish(topic, { ...query, header_line: headers.split(/\r?\n/) }, value),
+    submit: async ({ value, headers, ...query }) => {
+      await confirmNewTopic(view, topic);
+      return publish(topic, { ...query, header_line: headers.split(/\r?\n/) }, value);
+    },
   });
   if (!ack) return;
   notify(ack.ticket ? `Scheduled with ticket ${topic}/${ack.partition}#${ack.ticket}.` : `Published as ${address({ topic, ...ack })}.`);

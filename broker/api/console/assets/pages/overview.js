@@ -72,9 +72,13 @@ function summary({ cluster, more }, rows) {
 export const notices = (view, topic) =>
   view.live(30, () => view.get('/health', { topic }).then(health => health.notices ?? [], () => []), list => list.map(text => note(`Notice: ${text}.`)));
 
+const limitedView = () => note('This page cannot tell whether the broker is healthy, because that needs the right "describe" on the cluster. '
+  + 'It lists only the problems of the topics, queues and groups that you may describe.', 'warn');
+
 export async function overviewPage(view) {
   const lacks = await view.rights();
   const charts = lacks('cluster', 'describe') ? [] : newCharts();
+  const whose = (await view.get('/me')).auth ? 'that you may describe ' : '';
   const load = async () => {
     const overview = await view.get('/overview');
     if (overview.cluster) charts.forEach(chart => chart.add(overview.cluster.now));
@@ -82,8 +86,9 @@ export async function overviewPage(view) {
   };
   const render = overview => {
     const rows = findings(view, overview), more = unlisted(overview.more);
-    return [overview.cluster && summary(overview, rows),
-      rows.length + more.length === 0 ? note('Nothing needs attention: no problems or dead letters, and all queues and groups keep up.', 'good') : card('Needs attention', findingList(rows), more)];
+    const attention = rows.length + more.length > 0 && card('Needs attention', findingList(rows), more);
+    if (!overview.cluster) return [limitedView(), attention];
+    return [summary(overview, rows), attention || note(`Nothing needs attention: no problems or dead letters, and all queues and groups ${whose}keep up.`, 'good')];
   };
   return [
     heading('Overview'),

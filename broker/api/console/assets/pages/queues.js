@@ -1,6 +1,7 @@
 // The list of queues, and one queue with its tabs.
 import { boundAt, getAll, path, send } from '../api.js';
-import { actions, ask, badge, button, card, field, h, heading, link, muted, notify, stack, table, tabs } from '../dom.js';
+import { askCounted } from '../confirm.js';
+import { actions, badge, button, card, field, h, heading, link, muted, notify, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
 import { holdsDeadLetters, queueLink, removalNotes, unsettled } from '../queue.js';
@@ -27,10 +28,14 @@ const countColumns = () => [
 
 const expiredColumn = countColumn('Expired', q => q.counts.expired);
 
-const rareCounts = [['Cancelled', q => q.counts.cancelled], ['Purged', q => q.counts.purged],
-  ['Replaced', q => q.counts.replaced], ['Filtered', q => q.counts.filtered]];
+const rareCounts = [['cancelled', q => q.counts.cancelled], ['purged', q => q.counts.purged],
+  ['replaced', q => q.counts.replaced], ['filtered', q => q.counts.filtered]];
 
-const rareColumns = rows => rareCounts.filter(([, of]) => rows.some(of)).map(([title, of]) => countColumn(title, of));
+// The rare outcomes share a column, because a list has no room for one each.
+function rareColumns(rows) {
+  const linesOf = q => rareCounts.filter(([, of]) => of(q)).map(([word, of]) => h('div', {}, `${atLeast(q.unavailable, count(of(q)))} ${word} `));
+  return rows.some(q => linesOf(q).length > 0) ? [['Other', linesOf, 'number']] : [];
+}
 
 // queueList shows the queues of the list at target, the largest backlog first.
 export function queueList(view, target, query) {
@@ -40,8 +45,10 @@ export function queueList(view, target, query) {
     const queues = items.filter(q => !holdsDeadLetters(q) && `${q.topic}/${q.name}`.toLowerCase().includes(text));
     return { complete, unavailable, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
   };
-  const columns = [['Queue', q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter'))]], ['Topic', q => link(path`/topics/${q.topic}`, q.topic), 'wide'],
-    ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && muted(` ${count(q.behind_transaction)} behind a transaction`)]],
+  const names = q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter')), ' ',
+    h('div', {}, muted('of '), link(path`/topics/${q.topic}`, q.topic))];
+  const columns = [['Queue and topic', names, 'wide.wrap'],
+    ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && h('div.muted', {}, ` ${count(q.behind_transaction)} behind a transaction`)]],
     ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns(), expiredColumn];
   return view.live(5, load, ({ queues, total, complete, unavailable }) => [omitted({ unavailable }), card(plural(total, 'queue'), table([...columns, ...rareColumns(queues)], queues, 'There are no queues.'),
     (total > queues.length || !complete) && muted(`The ${queues.length} largest backlogs${complete ? '' : ' among the first queues'}`))], { scans: true });
@@ -52,11 +59,13 @@ export const queuesPage = view =>
 
 async function deleteQueue(view, target) {
   const sendBound = await boundAt('deleteQueue', target);
-  const [queue, removal] = await Promise.all([view.get(target), view.get(`${target}/deletion`)]);
-  const done = await ask({
-    title: `Delete the queue ${queue.name}`, confirm: 'Delete', danger: true,
-    body: removalNotes(removal, 'The messages stay in the topic, so a worker that creates the queue again may receive all of them.'),
-    submit: () => sendBound('DELETE', target),
+  const preview = () => view.get(`${target}/deletion`);
+  const [queue, plan] = await Promise.all([view.get(target), preview()]);
+  const done = await askCounted({
+    title: `Delete the queue ${queue.name}`, confirm: 'Delete', plan, preview, countOf: removal => removal.total,
+    describe: removal => removalNotes(removal, 'The messages stay in the topic.'),
+    unlimited: 'Jobs that arrive until you confirm are removed too.',
+    submit: limit => sendBound('DELETE', target, undefined, { at_most: limit }),
   });
   if (!done) return;
   notify(`The queue ${queue.name} is deleted.`);

@@ -1,34 +1,41 @@
 // Rewinding a queue: a position, its preview, the confirmation, and the withdrawal.
 import { boundAt, send } from '../api.js';
+import { askCounted } from '../confirm.js';
 import { ask, field, note, notify, table } from '../dom.js';
 import { count, plural, timeHelp, understoodTime } from '../format.js';
 
 const columns = [['Partition', p => p.partition], ['From offset', p => count(p.from), 'number'],
   ['Finished, at most', p => count(p.messages), 'number'], ['Waiting', p => count(p.waiting), 'number']];
 
+function rewindNotes(plan) {
+  const filter = plan.match ? `, through the filter ${plan.match}` : '';
+  return [plan.time && note(understoodTime(plan.time)),
+    note(`This replays at most ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were cancelled or purged.`, 'warn'),
+    plan.waiting > 0 && note(`It also restarts ${plural(plan.waiting, 'waiting job')} at once, with all attempts.`, 'warn'),
+    plan.partitions.some(p => p.truncated) && note('Earlier messages have been removed, and cannot be replayed.', 'warn'),
+    plan.running > 0 && note(`The queue has ${plural(plan.running, 'running job')}. A partition starts no other job until its running ones have ended, and replays those too.`, 'warn'),
+    table(columns, plan.partitions)];
+}
+
 export async function rewind(view, target) {
   const { name } = await view.get(target);
+  const title = `Rewind ${name}`;
   const plan = await ask({
-    title: `Rewind ${name}`, confirm: 'Preview', readOnly: true,
+    title, confirm: 'Preview', readOnly: true,
     body: [field('To', 'to', { required: true, help: `start, an offset, -15m or ${timeHelp}` })],
     submit: async ({ to }) => {
       const sendBound = await boundAt('rewindQueue', target);
-      return { to, sendBound, ...await send('POST', `${target}/rewind`, { to, preview: true }) };
+      return { to, sendBound, ...await sendBound('POST', `${target}/rewind`, { to, preview: true }) };
     },
   });
   if (!plan) return;
   const to = plan.time ?? plan.to; // "-15m" would move after the preview
-  const filter = plan.match ? `, through the filter ${plan.match}` : '';
-  const result = await ask({
-    title: `Rewind ${name}`, confirm: 'Rewind', danger: true,
-    body: [plan.time && note(understoodTime(plan.time)),
-      note(`This replays at most ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were cancelled or purged.`, 'warn'),
-      plan.waiting > 0 && note(`It also restarts ${plural(plan.waiting, 'waiting job')} at once, with all attempts.`, 'warn'),
-      plan.partitions.some(p => p.truncated) && note('Earlier messages have been removed, and cannot be replayed.', 'warn'),
-      plan.running > 0 && note(`The queue has ${plural(plan.running, 'running job')}. A partition starts no other job until its running ones have ended.`),
-      table(columns, plan.partitions),
-      field("Type the queue's name to confirm", 'name', { required: true })],
-    submit: typed => (typed.name === name ? plan.sendBound('POST', `${target}/rewind`, { to }) : Promise.reject(new Error('The name does not match.'))),
+  const request = fields => plan.sendBound('POST', `${target}/rewind`, { to, ...fields });
+  const result = await askCounted({
+    title, confirm: 'Rewind', typedName: { of: 'queue', name },
+    plan, preview: () => request({ preview: true }), describe: rewindNotes, countOf: ({ total }) => total,
+    unlimited: 'Jobs that workers start until you confirm run again too. To prevent that, pause the queue first.',
+    submit: limit => request({ at_most: limit }),
   });
   if (!result) return;
   const restarted = result.waiting > 0 ? `, and restarting ${plural(result.waiting, 'waiting job')}` : '';

@@ -18,12 +18,13 @@ function indent(text) {
 const failureColumns = [['Message', f => (f.cron ? `schedule ${f.cron}` : `${f.partition}@${f.offset}`)], ['Path', f => mono(f.path)],
   ['Rule', f => f.rule], ['Detail', f => f.detail, 'wrap']];
 
-async function setSchema(view, name, current) {
+// setSchema opens the editor with a draft, which has a schema and a mode.
+async function setSchema(view, name, draft) {
   const target = path`/topics/${name}/schema`;
   const plan = await ask({
     title: `Set the schema of ${name}`, confirm: 'Check', readOnly: true,
-    body: [field('JSON Schema', 'schema', { multiline: true, required: true, rows: 14, spellcheck: 'false', value: current && indent(current.text) }),
-      field('Mode', 'mode', { value: current?.mode, choices: [['enforce', 'Enforce: refuse invalid messages'], ['warn', 'Warn: only count them']] })],
+    body: [field('JSON Schema', 'schema', { multiline: true, required: true, rows: 14, spellcheck: 'false', value: draft?.schema }),
+      field('Mode', 'mode', { value: draft?.mode, choices: [['enforce', 'Enforce: refuse invalid messages'], ['warn', 'Warn: only count them']] })],
     submit: async (values, signal) => {
       const checking = send('POST', `${target}/check`, { schema: values.schema }, { changes: false, signal });
       const check = await checking.catch(error => {
@@ -38,13 +39,13 @@ async function setSchema(view, name, current) {
   const gap = check?.incomplete_partitions;
   const doubtful = check?.failed !== 0 || gap > 0;
   const done = await ask({
-    title: `Set the schema of ${name}`, confirm: 'Set', danger: doubtful && values.mode === 'enforce',
+    title: `Set the schema of ${name}`, confirm: 'Set', dismiss: 'Back', danger: doubtful && values.mode === 'enforce',
     body: [note(verdict, doubtful ? 'warn' : 'good'), ...(check?.warnings ?? []).map(text => note(text, 'warn')),
       gap > 0 && note(`The latest messages of ${plural(gap, 'partition')} were not checked: a transaction is open, or there is no leader.`, 'warn'),
       check?.failed > 0 && table(failureColumns, check.failures)],
     submit: () => send('PUT', target, values),
   });
-  if (!done) return;
+  if (!done) return view.signal.aborted || setSchema(view, name, values);
   notify(done.changed ? `Version ${done.version} is in force.` : 'The schema is unchanged.');
   view.go(target);
 }
@@ -69,7 +70,7 @@ export function schemaView(view, name, denied) {
     return null;
   });
   return view.live(10, () => Promise.all([load(), view.get(path`/topics/${name}`).then(outageOf)]), ([s, { unavailable }]) => {
-    const set = button('Set schema', () => setSchema(view, name, s), { kind: 'primary', denied });
+    const set = button('Set schema', () => setSchema(view, name, s && { schema: indent(s.text), mode: s.mode }), { kind: 'primary', denied });
     if (!s) return card('Schema', empty('The topic has no schema, and accepts any value.'), set);
     const versions = Array.from({ length: s.latest - s.oldest + 1 }, (_, i) => s.latest - i);
     return card(`Version ${s.version}`, h('div.pad.content', {},

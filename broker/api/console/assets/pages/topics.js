@@ -1,5 +1,6 @@
 // The list of topics, and one topic with its tabs.
 import { bound, path, send } from '../api.js';
+import { askCounted } from '../confirm.js';
 import { ask, badge, button, card, field, h, heading, link, note, notify, table, tabs, tiles } from '../dom.js';
 import { bytes, count, plural, relative, sentence, sum, timeHelp, understoodTime } from '../format.js';
 import { atLeast, atMost, omitted, outageOf, unreadable } from '../partial.js';
@@ -57,15 +58,16 @@ async function trimTopic(view, name) {
   const previewed = plan.partitions.filter(p => !p.code);
   const omissions = plan.partitions.filter(p => p.code).map(p => `Partition ${p.partition} is left out, because its preview failed: ${p.detail ?? p.code}`);
   if (previewed.length === 0) throw new Error(omissions[0]);
-  const summary = ({ partitions }) =>
-    `${atMost(partitions.some(p => p.at_most), plural(sum(partitions, p => p.messages_removed), 'message'))} (${bytes(sum(partitions, p => p.bytes_removed))})`;
+  const removed = ({ partitions }) => atMost(partitions.some(p => p.at_most), plural(sum(partitions, p => p.messages_removed), 'message'));
+  const freed = ({ partitions }) => bytes(sum(partitions, p => p.bytes_removed));
   // The request names the offset that was shown, because "end" and "-7d" have moved since the preview.
   const trim = ({ partition, start }) => plan.sendBound('POST', target, { partition, before: start })
     .then(result => result.partitions[0], error => ({ partition, code: error.message, messages_removed: 0, bytes_removed: 0 }));
   const done = await ask({
     title: `Trim ${name}`, confirm: 'Trim', danger: true,
     body: [plan.time && note(understoodTime(plan.time)),
-      note(`This removes ${summary(plan)}, including archived ones.`, 'warn'),
+      note(`This removes ${removed(plan)}, including archived ones.`, 'warn'),
+      note(`It frees ${freed(plan)}. Messages that were published in one batch with later ones keep their space until those are removed.`),
       plan.warnings?.map(text => note(sentence(text), 'warn')),
       omissions.map(text => note(text, 'warn')),
       table([['Partition', p => p.partition], ['New start', p => count(p.start), 'number'],
@@ -80,21 +82,25 @@ async function trimTopic(view, name) {
   });
   if (!done) return;
   const failed = done.partitions.filter(p => p.code).map(p => ` Partition ${p.partition} failed: ${p.code}.`).join('');
-  notify(`Removed ${summary(done)}.${failed}`, failed ? 'bad' : 'good');
+  notify(`Removed ${removed(done)}, and freed ${freed(done)}.${failed}`, failed ? 'bad' : 'good');
   view.refresh();
+}
+
+function deletionNotes(topic) {
+  const uncounted = topic.partitions.filter(unreadable).length;
+  return [note(`This deletes ${atMost(topic.messages > 0, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length - uncounted, 'partition')}, with the topic's archive, delayed messages, queues and group offsets.`, 'warn'),
+    uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn')];
 }
 
 async function deleteTopic(view, name) {
   const target = path`/topics/${name}`;
   const sendBound = await bound('deleteTopic', name);
-  const topic = await view.get(target);
-  const uncounted = topic.partitions.filter(unreadable).length;
-  const done = await ask({
-    title: `Delete ${name}`, confirm: 'Delete', danger: true,
-    body: [note(`This deletes ${atMost(topic.messages > 0, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length - uncounted, 'partition')}, with the topic's archive, delayed messages, queues and group offsets.`, 'warn'),
-      uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn'),
-      field("Type the topic's name to confirm", 'name', { required: true })],
-    submit: typed => (typed.name === name ? sendBound('DELETE', target) : Promise.reject(new Error('The name does not match.'))),
+  const preview = () => view.get(target);
+  const done = await askCounted({
+    title: `Delete ${name}`, confirm: 'Delete', typedName: { of: 'topic', name },
+    plan: await preview(), preview, describe: deletionNotes, countOf: topic => topic.messages,
+    unlimited: 'Messages that arrive until you confirm are deleted too.',
+    submit: limit => sendBound('DELETE', target, undefined, { at_most: limit }),
   });
   if (done) view.go('/topics');
 }

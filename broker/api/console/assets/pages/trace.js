@@ -72,9 +72,10 @@ async function result(view) {
 }
 
 export async function tracePage(view) {
-  const { topic, partition, offset, ticket, key, header, id } = view.query;
+  const { topic, partition, offset, ticket, key, header, id, text } = view.query;
   return [
     heading('Trace'),
+    text && h('p', {}, muted('Your search was read as an address. '), link(withQuery('/search', { text }), 'Search for the key ', mono(text))),
     view.filters('Trace', field('Topic', 'topic', { value: topic, required: true }), field('Partition', 'partition', { value: partition, type: 'number', min: 0 }),
       field('Offset', 'offset', { value: offset, type: 'number', min: 0 }), ticket && field('or ticket', 'ticket', { value: ticket, type: 'number' }),
       field('or key', 'key', { value: key }), field('or header', 'header', { value: header, placeholder: 'name:value or name=value' }),
