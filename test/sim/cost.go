@@ -180,12 +180,14 @@ func (c *simCluster) footprint() (f footprint) {
 	return f
 }
 
+// idlePeriod exceeds the 14 days for which dead-letter topics keep their messages.
+const idlePeriod = 15 * 24 * time.Hour
+
 // idle lets periods pass without clients, each longer than any retention. The clocks skip most of each period, and every
 // skip is followed by maintenance.
 func (c *simCluster) idle(periods int) {
-	const period = 15 * 24 * time.Hour // dead-letter topics have a retention of 14 days
 	for range periods {
-		c.Advance(period)
+		c.Advance(idlePeriod)
 		c.pass(22 * time.Second)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -32,17 +31,24 @@ func Defaults() workload.Kind {
 
 // chooseDefaults decides whether the seed uses only default settings, and returns the workloads that remain to choose from.
 func (r *run) chooseDefaults(kinds []workload.Kind) []workload.Kind {
-	i := slices.IndexFunc(kinds, func(kind workload.Kind) bool { return kind.Name == defaultsName })
-	if i < 0 {
+	var others []workload.Kind
+	for _, kind := range kinds {
+		if kind.Name != defaultsName && kind.Name != everydayName {
+			others = append(others, kind)
+			continue
+		}
+		if r.onlyDefaults = r.On(kind.Name, kind.Percent); !r.onlyDefaults {
+			continue
+		}
+		if kind.Name == everydayName {
+			r.favorLongPrograms()
+		}
+		return []workload.Kind{kind}
+	}
+	if len(others) == 0 { // they are turned off
 		return kinds
 	}
-	if r.onlyDefaults = r.On(defaultsName, kinds[i].Percent); r.onlyDefaults {
-		return kinds[i : i+1]
-	}
-	if len(kinds) == 1 { // it is turned off
-		return kinds
-	}
-	return slices.Delete(slices.Clone(kinds), i, i+1)
+	return others
 }
 
 // defaults leaves unfinished jobs and dead letters alone for weeks, and then finishes them.
