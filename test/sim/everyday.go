@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -113,7 +114,8 @@ func (w *everyday) addTopic(ctx context.Context, name string) error {
 // connect starts a process with a name of its own. It logs nothing, because the history has its failures.
 func (w *everyday) connect(ctx context.Context, name string) (*workload.Process, error) {
 	w.started++
-	return w.Connect(ctx, fmt.Sprint(name, "-", w.started), client.Logger(slog.New(slog.DiscardHandler)))
+	silent := slog.New(slog.NewTextHandler(io.Discard, nil)) // a client takes slog.DiscardHandler for no logger
+	return w.Connect(ctx, fmt.Sprint(name, "-", w.started), client.Logger(silent))
 }
 
 // Drain implements workload.Workload.

@@ -172,7 +172,7 @@ func (w *everyday) handler(s *service, worker *workload.Process) client.Handler 
 		if err != nil {
 			return err
 		}
-		run := &model.EverydayRun{Job: j.EverydayJob, Worker: worker.Name, Key: string(d.Key)}
+		run := &model.EverydayRun{Job: j.EverydayJob, Key: string(d.Key)}
 		run.Address = model.Address{Partition: d.Partition, Offset: d.Offset}
 		kind := w.beginRun(s, j, run)
 		result, err := w.perform(ctx, worker, s, d, j, kind)

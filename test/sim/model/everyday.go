@@ -110,7 +110,6 @@ func (r RunResult) String() string {
 type EverydayRun struct {
 	Period
 	Job     *EverydayJob
-	Worker  string
 	Key     string
 	Address Address
 	Result  RunResult

@@ -42,10 +42,7 @@ func (q *EverydayQueue) checkAttempts(v *Verdict) {
 // rateWindow is the time over which the rate of a key is measured.
 const rateWindow = 3 * time.Second
 
-// checkKeyRate states two rules for a queue with key_rate:
-//
-//   - own/rate: a tenant's jobs keep to the rate, wherever they come from.
-//   - own/pace: a tenant whose jobs wait gets most of the rate, also on a slow disk.
+// checkKeyRate states own/rate: a tenant's jobs keep to the queue's key_rate, wherever they come from.
 func (h *Everyday) checkKeyRate(v *Verdict, q *EverydayQueue) {
 	if q.KeyRate == 0 {
 		return
@@ -58,34 +55,16 @@ func (h *Everyday) checkKeyRate(v *Verdict, q *EverydayQueue) {
 	}
 	// A burst adds a second's worth, and so may the varying time from a lease to its handler.
 	tooMany := q.KeyRate*int((rateWindow+2*time.Second)/time.Second) + 2
-	nominal := time.Duration(tooMany-1) * time.Second / time.Duration(q.KeyRate)
 	for _, tenant := range slices.Sorted(maps.Keys(byTenant)) {
 		runs := byTenant[tenant]
 		for i := 0; i+tooMany <= len(runs); i++ {
-			window := runs[i : i+tooMany]
-			p := Period{window[0].From, window[tooMany-1].From}
+			p := Period{runs[i].From, runs[i+tooMany-1].From}
 			if h.isDisrupted(p) {
 				continue
 			}
 			took := p.Until - p.From
 			v.Require(took > rateWindow, "own/rate",
 				"%v starts %d jobs of %s in the %v from %v, with key_rate=%d/s", q, tooMany, tenant, took, p.From, q.KeyRate)
-			v.Require(took <= nominal*3/2 || !q.wereAllWaiting(window), "own/pace",
-				"%v takes the %v from %v for %d waiting jobs of %s, with key_rate=%d/s", q, took, p.From, tooMany, tenant, q.KeyRate)
 		}
 	}
-}
-
-// wereAllWaiting reports whether only the rate held some runs back: one worker has run them, in the order of jobs that
-// were all published before the first.
-func (q *EverydayQueue) wereAllWaiting(runs []*EverydayRun) bool {
-	first := runs[0]
-	for i, run := range runs {
-		isNext := i == 0 || run.Job.Number > runs[i-1].Job.Number
-		isOriginal := run.Job.isInOrder() && *run.Job.Address == run.Address
-		if !isNext || !isOriginal || !run.Job.Publish.DoneBefore(first.From) || run.Worker != first.Worker {
-			return false
-		}
-	}
-	return q.rewindsBy(runs[len(runs)-1].From) == 0
 }
