@@ -25,9 +25,7 @@ var unused = map[string]string{
 	"operation LOG_LINES":         "served by the command, whose process the simulated nodes lack",
 	"operation GROUP_CALL":        "only the gateway sends it; its simulation uses it",
 	"operation GROUP_INSPECT":     "only the gateway sends it; its simulation uses it",
-	"operation GROUP_FAILING":     "it changes no stored state, and is routed like GROUP_HEARTBEAT",
 	"operation GROUP_DEAD_LETTER": "it stores its letter as a queue does; integration tests send it to clusters",
-	"operation GROUP_RESUME":      "it is routed like GROUP_DEAD_LETTER; integration tests send it to clusters",
 	"operation SCRAM_LIST":        "only the gateway sends it; it is routed like USER_LIST",
 
 	"operation SCHEDULE_CANCEL_MANY": "it is routed and committed like SCHEDULE_CANCEL",

@@ -26,7 +26,7 @@ const (
 // Everyday returns the workload that runs a random program of ordinary actions, over months. It runs alone, on brokers
 // and topics with their default settings.
 func Everyday() workload.Kind {
-	return workload.Kind{Name: everydayName, Percent: 10, New: func(e *workload.Env) workload.Workload { return &everyday{Env: e} }}
+	return workload.Kind{Name: everydayName, Percent: 8, New: func(e *workload.Env) workload.Workload { return &everyday{Env: e} }}
 }
 
 // favorLongPrograms keeps the seeds of the workload cheap: most of their time passes idly, which only a cluster pays for.

@@ -60,7 +60,10 @@ func (w *everyday) addService(topic, name string) {
 	case "key_rate":
 		s.KeyRate = 5
 	}
-	s.MaxAttempts = workload.Pick(w.Choices, choice+".max_attempts", 25, 0, 1, 2)
+	s.MaxAttempts = workload.Pick(w.Choices, choice+".max_attempts", 25, 0, 1)
+	if s.MaxAttempts > 0 && w.On("everyday.higher_limits", 0) { // a publisher can raise those
+		s.MaxAttempts++
+	}
 	if w.On(choice+".revision", 50) {
 		s.revision = 1
 	}

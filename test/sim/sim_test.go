@@ -41,6 +41,7 @@ func TestSimulation(t *testing.T) {
 		runRewindExits(t, reached)
 		runStalledCommits(t, reached)
 		runRevocations(t, reached)
+		runEverydayPrograms(t, reached)
 		requireEverythingUsed(t, reached)
 		runRemainingFaults(t, reached)
 	}
