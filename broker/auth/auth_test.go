@@ -127,6 +127,38 @@ func TestTheBrokersOwnTopicsNeedARuleThatNamesThem(t *testing.T) {
 	require.Equal(t, "read", withRules(t, table, allow("app", access.MatchPrefix, "_g", protocol.RightRead)).View("app").Rights(access.ResourceTopic, "_groups").String())
 }
 
+func TestAPatternCoversTheCopiesOfATopicOnlyTogetherWithThatTopic(t *testing.T) {
+	const read, write = protocol.RightRead, protocol.RightWrite
+	family := allow("app", access.MatchPrefix, "orders.", read, write)
+	origins := map[string][]string{"orders.old": {"orders"}, "orders.new.old": {"orders.new"}, "orders.imported": {"sales"}}
+	copies := []string{"orders.dlq", "orders.dlq.dlq", "orders.old", "orders.old.dlq"}
+	with := func(rules ...access.Rule) *Table {
+		return withRules(t, withUser(t, New(secret), "app", 0), rules...).WithOrigins(origins)
+	}
+	rights := func(topic string, rules ...access.Rule) access.Rights {
+		return with(rules...).View("app").Rights(access.ResourceTopic, topic)
+	}
+	for _, topic := range copies {
+		require.Zero(t, rights(topic, family), topic)
+		require.Zero(t, rights(topic, allow("app", access.MatchGlob, "*s.*", read)), topic)
+		require.Equal(t, access.RightsOf(read), rights(topic, family, allow("app", access.MatchExact, "orders", read)), topic)
+		require.Equal(t, access.RightsOf(read), rights(topic, family, allow("app", access.MatchExact, topic, read)), topic)
+		require.Equal(t, access.RightsOf(read), rights(topic, allow("app", access.MatchPrefix, "orders", read)), topic)
+	}
+	for _, topic := range []string{"orders.new", "orders.new.dlq", "orders.new.old", "orders.imported"} {
+		require.Equal(t, family.Rights, rights(topic, family), topic)
+	}
+	require.Equal(t, access.RightsOf(read), rights("orders.dlq", family, allow("app", access.MatchGlob, "*.dlq", read)))
+
+	acl := family
+	acl.Rights = access.KafkaACL | access.KafkaAll
+	require.Equal(t, access.KafkaACL, with(acl).View("app").Operations(access.ResourceTopic, "orders.dlq"))
+
+	got, err := with(family).Explain("app", &access.RuleCheck{Right: read, Resource: access.ResourceTopic, Name: "orders.dlq"})
+	require.NoError(t, err)
+	require.Contains(t, got.Reason, "does not cover the copies of orders")
+}
+
 func TestGlobs(t *testing.T) {
 	for _, c := range []struct {
 		pattern string

@@ -62,8 +62,8 @@ func (v *View) why(m *access.RuleCheck) string {
 }
 
 // whyNot returns the explanation for a right that the user lacks. It names a rule that denies it, directly or for a
-// topic whose dead letters this one holds. Otherwise it says whether the right exists from other hosts, or nothing
-// allows it.
+// topic whose dead letters this one holds. Otherwise it says whether the right exists from other hosts, a pattern
+// matches only by accident, or nothing allows it.
 func (v *View) whyNot(m *access.RuleCheck) string {
 	if r := v.firstRule(m, true); r != nil {
 		return r.String()
@@ -73,6 +73,10 @@ func (v *View) whyNot(m *access.RuleCheck) string {
 	}
 	if elsewhere := v.FromAnyHost(); elsewhere.Allows(m.Resource, m.Name, m.Right) {
 		return "it is allowed only from some hosts: " + elsewhere.why(m)
+	}
+	source, isCopy := v.namedAfter(m.Name)
+	if r := v.firstRule(m, false); r != nil && isCopy && m.Resource == access.ResourceTopic {
+		return fmt.Sprintf("%s does not cover the copies of %s; allow the right on that topic, or name this one in a rule", r, source)
 	}
 	return "no role or rule allows it"
 }

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,6 +41,45 @@ func (v *View) MayDeadLetter(source, target string) bool {
 		g.deny |= s.deniedByName(target)
 	}
 	return v.admin || (g.allow &^ g.deny).Has(protocol.RightWrite)
+}
+
+// matchTopic returns the rights that the roles and rules allow and deny on a topic. A pattern such as orders.* does not
+// cover the topic orders, but by accident it matches the names of its copies, such as orders.dlq. On those, a pattern
+// therefore allows only what is allowed on the source, unless it spells out the ending, as *.dlq does.
+func (v *View) matchTopic(name string) grant {
+	s := &v.scopes[access.ResourceTopic]
+	g := s.match(name, internal(name))
+	if len(s.patterns) == 0 {
+		return g
+	}
+	source, isCopy := v.namedAfter(name)
+	if !isCopy {
+		return g
+	}
+	intended := v.matchTopic(source).allow | s.exact[name].allow
+	ending := name[len(source):]
+	for i := range s.patterns {
+		if p := &s.patterns[i]; strings.Contains(p.text, ending) && p.covers(name) {
+			intended |= p.allow
+		}
+	}
+	g.allow &= intended
+	return g
+}
+
+// namedAfter returns the source of a topic that holds the messages of another one, and whose name is that of the source
+// with a dot and an ending.
+func (v *View) namedAfter(topic string) (source string, found bool) {
+	if source, found = strings.CutSuffix(topic, protocol.DeadLetterSuffix); found {
+		return source, true
+	}
+	origins := v.origins[topic]
+	for end := strings.LastIndexByte(topic, '.'); end > 0; end = strings.LastIndexByte(topic[:end], '.') {
+		if slices.Contains(origins, topic[:end]) {
+			return topic[:end], true
+		}
+	}
+	return "", false
 }
 
 // inherited returns the rights that are denied on a topic because it holds the dead letters of another topic on which

@@ -149,7 +149,7 @@ func (s *scope) addAs(r *access.Rule, rights access.Rights) {
 }
 
 // Rights returns what the user may do with a resource; the name of the cluster is empty. A nil view
-// may do nothing. What is denied on a topic is denied on the topics that hold its dead letters.
+// may do nothing. What is denied on a topic is denied on the topics that hold its dead letters; see also matchTopic.
 func (v *View) Rights(resource access.Resource, name string) access.Rights {
 	if v == nil || int(resource) >= len(v.scopes) {
 		return 0
@@ -157,11 +157,12 @@ func (v *View) Rights(resource access.Resource, name string) access.Rights {
 	if v.admin {
 		return access.AllRights
 	}
-	g := v.scopes[resource].match(name, resource == access.ResourceTopic && internal(name))
-	if resource == access.ResourceTopic {
-		g.deny |= v.inherited(name)
+	if resource != access.ResourceTopic {
+		g := v.scopes[resource].match(name, false)
+		return g.allow &^ g.deny
 	}
-	return g.allow &^ g.deny
+	g := v.matchTopic(name)
+	return g.allow &^ (g.deny | v.inherited(name))
 }
 
 // match returns the rights that the roles and rules allow and deny on a name. hidden marks an internal topic. Roles
