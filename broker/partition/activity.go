@@ -144,11 +144,11 @@ func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r 
 // running. A dead-letter queue reports no age, since its letters are meant to wait for an operator. With a nil log,
 // ages are estimated and nothing is read from the disk.
 func (q *queueState) readWaits(r *activity.Reading, log *storage.Log, now int64) {
-	p, settings := q.part, q.spec.Settings
+	settings := q.spec.Settings
 	if offset, ok := q.machine.OldestReady(); ok && !r.DeadLetters {
 		r.Oldest = q.metered().AgeOf(log, offset, now)
 	}
-	if ttl := p.topic.Settings().TTL; ttl > 0 { // older messages have expired, even if that is not recorded yet
+	if ttl := q.ttl(); ttl > 0 { // older messages have expired, even if that is not recorded yet
 		r.Oldest = min(r.Oldest, ttl)
 	}
 	q.readObstacles(r, log, now)

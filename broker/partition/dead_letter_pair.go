@@ -107,7 +107,12 @@ func (pair *deadLetterPair) reconcile(q *queueState) {
 		if !pair.passesOn(from) && from.machine.Counts().Dead > 0 {
 			continue // letters that ran out of attempts are settled too, but nobody has removed them
 		}
-		pair.ackInOther(from, max(pair.staleFrom, q.expiredBelow), pair.staleTo, "", func(offset uint64) bool {
+		// A letter that has expired is settled too, and may still wait in the other queue. After a recovery it is unknown
+		// which letters those are, because the limit may have been raised since.
+		if isRecovery := pair.staleTo == math.MaxUint64; isRecovery && from.machine.Counts().Expired > 0 {
+			continue
+		}
+		pair.ackInOther(from, max(pair.staleFrom, from.expiredBelow), pair.staleTo, "", func(offset uint64) bool {
 			if from.machine.State(offset) != protocol.StateSettled {
 				return false
 			}

@@ -23,7 +23,7 @@ type expiryCheck struct {
 // can have a time to live. Nor is it if the queue is as ExpireWaiting last saw it, and the next expiry is still to
 // come.
 func (q *queueState) mayExpire() bool {
-	st, counts, ttl := q.state, q.machine.Counts(), q.part.topic.Settings().TTL
+	st, counts, ttl := q.state, q.machine.Counts(), q.ttl()
 	if counts.Ready+counts.Retrying == 0 || !st.expires && ttl == 0 {
 		return false
 	}
@@ -50,7 +50,7 @@ func (p *Core) ExpireWaiting(sample *QueueSample) {
 		st.Unlock()
 		return
 	}
-	check := expiryCheck{sample.Counts, p.topic.Settings().TTL, st.now + int64(longestExpiryPause)}
+	check := expiryCheck{sample.Counts, q.ttl(), st.now + int64(longestExpiryPause)}
 	q.applySweep(swept, st.now)
 	if swept != nil && swept.next != 0 {
 		check.next = min(check.next, swept.next)

@@ -123,7 +123,7 @@ type jobQueue struct{ *queueState }
 
 // view returns the parts of a locked queue that package jobs reads to find the status of a job.
 func (q jobQueue) view() jobs.Queue {
-	return jobs.Queue{Locked: q, Now: q.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter,
+	return jobs.Queue{Locked: q, Now: q.state.now, Source: q.source(), DeadLetter: q.spec.DeadLetter, TTL: q.ttl(),
 		Machine: q.machine, Batches: q.flows.Batches, OutcomeIndex: &q.outcomeIndex, Progress: q.progress, Rewound: q.rewinds.began}
 }
 

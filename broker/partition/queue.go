@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
@@ -102,7 +103,7 @@ func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
 	if q.backfill != nil {
 		return seen
 	}
-	if below := q.part.ttlBoundary(now); below > q.expiredBelow {
+	if below := q.ttlBoundary(now); below > q.expiredBelow {
 		q.expiredBelow = min(below, seen.Offset, q.filter.Limit())
 		q.expire(0, q.expiredBelow, now)
 	}
@@ -110,18 +111,30 @@ func (q *queueState) advanceAndExpire(now int64) (seen storage.End) {
 	return seen
 }
 
-// ttlBoundary returns the offset before which messages have outlived the topic's time to live. It returns 0, which
-// expires nothing, if the topic has none, or if the ages are unknown because of a read error or a clock that ran ahead.
-func (p *Core) ttlBoundary(now int64) uint64 {
-	ttl := int64(p.topic.Settings().TTL)
-	if ttl <= 0 || now <= ttl || p.log.ClockAhead() {
+// ttl returns for how long the topic's settings let the queue deliver a message, or 0 for no limit.
+func (q *queueState) ttl() time.Duration { return q.part.topic.Settings().JobTTL(&q.spec) }
+
+// ttlBoundary returns the offset before which messages have outlived the queue's ttl. It returns 0, which expires
+// nothing, if there is none, or if the ages are unknown because of a read error or a clock that ran ahead.
+func (q *queueState) ttlBoundary(now int64) uint64 {
+	ttl := q.ttl()
+	if ttl == 0 || q.part.log.ClockAhead() {
 		return 0
 	}
-	below, err := p.log.SeekTime(now - ttl)
+	return q.part.firstWithin(ttl, now)
+}
+
+// firstWithin returns the first offset whose message is no older than ttl. It returns 0 for a ttl of 0, or after a read
+// error.
+func (p *Core) firstWithin(ttl time.Duration, now int64) uint64 {
+	if ttl <= 0 || now <= int64(ttl) {
+		return 0
+	}
+	first, err := p.log.SeekTime(now - int64(ttl))
 	if err != nil {
 		return 0
 	}
-	return below
+	return first
 }
 
 // countConsumers returns how many consumers the queue has. A consumer that holds a lease counts even without a

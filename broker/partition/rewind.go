@@ -114,7 +114,7 @@ func (q *queueState) requestRewind(r rewindRequest) (done Rewound, err error) {
 
 // firstReplayable is the offset before which messages are removed, or have outlived the topic's TTL.
 func (q *queueState) firstReplayable() uint64 {
-	return max(q.part.partLog.Start(), q.expiredBelow, q.part.ttlBoundary(q.state.now))
+	return max(q.part.partLog.Start(), q.expiredBelow, q.ttlBoundary(q.state.now))
 }
 
 // repeatedRewind answers a request that was issued before the queue's last rewind. If it has the same position, it is

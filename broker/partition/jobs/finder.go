@@ -65,7 +65,8 @@ type Queue struct {
 	Locked
 	Now          int64 // when the lock was taken, in ns since 1970
 	Source       letters.LetterSource
-	DeadLetter   string // the topic of its dead letters
+	DeadLetter   string        // the topic of its dead letters
+	TTL          time.Duration // that the topic's settings give its jobs; 0 = none
 	Machine      *queue.Queue
 	Batches      *batches.Table
 	OutcomeIndex *logindex.Index   // where the log has the failures and the end of each offset

@@ -285,7 +285,7 @@ func (j *jobSearch) readState(frames *storage.FrameReader) (ranges []logindex.Ra
 		complete = j.readQueue(q)
 		j.past = j.pastRunsOf(q)
 		if !jobwire.Ended(j.State) {
-			j.setExpiry(left, q.Now)
+			j.setExpiry(left, q.TTL, q.Now)
 		}
 		ranges = q.OutcomeIndex.Find(j.Offset)
 		return nil
@@ -320,10 +320,10 @@ func (j *jobSearch) readQueue(q Queue) (complete bool) {
 }
 
 // setExpiry tells a client that waits for an unfinished job when to ask again, because nothing announces an expiry
-// until somebody looks at the job. left is the time until the job's own expiry, which the topic's time to live may
+// until somebody looks at the job. left is the time until the job's own expiry, which the queue's ttl may
 // shorten. A leased job outlasts its expiry, and is then checked every second.
-func (j *jobSearch) setExpiry(left time.Duration, now int64) {
-	if ttl := j.log.Topic.Settings().TTL; ttl > 0 {
+func (j *jobSearch) setExpiry(left, ttl time.Duration, now int64) {
+	if ttl > 0 {
 		left = min(left, ttl-env.Age(logread.AppendedAt(j.log.Storage, j.Offset), now))
 	}
 	if left <= 0 {

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -26,9 +27,6 @@ const (
 	maxListed   = 1000
 
 	idWindow = 5 * time.Minute
-
-	// topicMessageBytes leaves room for a key, and for the headers of the gateway and of a dead letter.
-	topicMessageBytes = maxMessageBytes + 128<<10
 
 	deadLetterSubscription = "dead-letters" // which the broker adds to a dead-letter topic
 	readyLabel             = attributeLabel + "created"
@@ -201,7 +199,7 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 		seconds, _ := strconv.Atoi(retentionPeriod.defaultValue) // a constant
 		settings = retentionSettings(seconds)
 	}
-	settings = append(settings, protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: topicMessageBytes})
+	settings = append(settings, protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: jobwire.SQSMaxMessageBytes})
 	// The broker keeps order and finds duplicate IDs only within a partition.
 	if isFIFO(name) {
 		settings = append(settings, protocol.Setting{ID: protocol.SettingPartitions, Value: 1}, protocol.Setting{ID: protocol.SettingIDWindow, Value: uint64(idWindow.Milliseconds())})
@@ -220,52 +218,43 @@ func (x *exchange) makeTopic(name string, given protocol.TopicSettings) error {
 	// Tools send the default period although the user has set none, so a shorter period is refused instead of applied.
 	if len(given) > 0 && given[0].Value < retentionOf(topic.Settings) {
 		return unsupportedOperation.errorf("The topic %s exists, and CreateQueue does not shorten its retention. Leave out MessageRetentionPeriod, or first run: %s",
-			name, retentionCommand(name, given))
+			name, retentionCommand(name, topic.Settings, given))
 	}
 	return x.setRetention(name, topic.Settings, given)
 }
 
-// setRetention applies a queue's MessageRetentionPeriod, given as the topic settings ttl and retention, to a topic
-// whose settings are current. Lowering a setting could make other users of the topic lose messages, so that is done
-// only if the queue is the topic's only use. Otherwise a shorter period is refused, and a period that is not shorter
-// only raises the retention. A longer ttl is refused too, since other queues would deliver jobs that are meant to expire.
+// setRetention applies a queue's MessageRetentionPeriod, given as the topic's retention, to a topic whose settings are
+// current. A shorter period could make other users of the topic lose messages, so it is refused unless the queue is the
+// topic's only use. So is a period beyond the topic's ttl, since other queues would deliver jobs that are meant to expire.
 func (x *exchange) setRetention(name string, current, given protocol.TopicSettings) error {
-	var raised, lowered protocol.TopicSettings
-	for _, s := range given {
-		if old, _ := current.Get(s.ID); old == 0 || s.Value < old { // 0 = unlimited
-			lowered = append(lowered, s)
-		} else if s.Value > old {
-			raised = append(raised, s)
-		}
+	period, isGiven := given.Get(protocol.SettingRetention)
+	if !isGiven || period == retentionOf(current) {
+		return nil
 	}
-	if _, prolongs := raised.Get(protocol.SettingTTL); prolongs {
+	ttl := sharedTTL(current)
+	var harm string
+	switch {
+	case period < retentionOf(current):
+		harm = "which would lose messages sooner"
+	case ttl != 0 && period > ttl:
+		harm = "whose messages would outlive their ttl"
+	}
+	if harm != "" {
 		other, err := x.otherUse(name, current)
 		if err != nil {
 			return err
 		}
 		if other != "" {
-			return unsupportedOperation.errorf("The topic also has %s, whose messages would outlive their ttl. Leave out MessageRetentionPeriod, or first run: %s",
-				other, retentionCommand(name, given))
+			return unsupportedOperation.errorf("The topic also has %s, %s. Leave out MessageRetentionPeriod, or first run: %s",
+				other, harm, retentionCommand(name, current, given))
 		}
 	}
-	if len(lowered) > 0 {
-		other, err := x.otherUse(name, current)
-		// given[0] is the new period. A setting can be lowered although the period is not shorter, such as an unlimited
-		// one.
-		switch shorter := given[0].Value < retentionOf(current); {
-		case !shorter && (other != "" || errors.Is(err, protocol.Denied)):
-			lowered = nil
-		case err != nil:
-			return err
-		case other != "":
-			return unsupportedOperation.errorf("The topic also has %s, which would lose messages sooner. Leave out MessageRetentionPeriod, or first run: %s",
-				other, retentionCommand(name, given))
-		}
+	changes := slices.Clone(given)
+	// The ttl is the copy of the period that an earlier gateway has stored.
+	if stored, _ := current.Get(protocol.SettingTTL); stored != ttl {
+		changes = append(changes, protocol.Setting{ID: protocol.SettingTTL, Value: 0})
 	}
-	if changed := append(raised, lowered...); len(changed) > 0 {
-		return x.ask(protocol.OpTopicAlter, 0, name, changed, nil)
-	}
-	return nil
+	return x.ask(protocol.OpTopicAlter, 0, name, changes, nil)
 }
 
 // deleteQueue serves DeleteQueue by deleting the queue's topic. It refuses if other queues or consumer groups would
@@ -322,7 +311,7 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 	own := madeForQueue(topic.Settings)
 	// A purge needs no right to describe the topic. Without that right, judge by the one setting that is known anyway.
 	if errors.Is(err, protocol.Denied) {
-		own = q.topic.MaxMessage == topicMessageBytes
+		own = q.topic.MaxMessage == jobwire.SQSMaxMessageBytes
 	} else if err != nil {
 		return none{}, err
 	}

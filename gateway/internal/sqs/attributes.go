@@ -160,19 +160,22 @@ func (c *queueChange) set(queue, name, value string) (err error) {
 	return nil
 }
 
-// retentionSettings returns the topic settings for a MessageRetentionPeriod. The time to live ends the delivery of
-// older messages, and the retention removes them from the disk. Both are in milliseconds.
+// retentionSettings returns the topic settings for a MessageRetentionPeriod. That is only the retention, at which the
+// broker expires the messages of the SQS queue. A ttl would also end the jobs and dead letters of the topic's other
+// queues.
 func retentionSettings(seconds int) protocol.TopicSettings {
-	return protocol.TopicSettings{{ID: protocol.SettingTTL, Value: uint64(seconds) * 1000}, {ID: protocol.SettingRetention, Value: uint64(seconds) * 1000}}
+	return protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(seconds) * 1000}}
 }
 
-// retentionOf returns the MessageRetentionPeriod that a topic's settings amount to, in milliseconds. That is the time
-// to live, or the retention if there is none. A topic without either reports the maximum of SQS, which has no value for
+// retentionOf returns the MessageRetentionPeriod that a topic's settings amount to, in milliseconds. That is the
+// retention, or the ttl if that is shorter. A topic without either reports the maximum of SQS, which has no value for
 // "unlimited".
 func retentionOf(settings protocol.TopicSettings) uint64 {
-	ttl, _ := settings.Get(protocol.SettingTTL)
-	retention, _ := settings.Get(protocol.SettingRetention)
-	return cmp.Or(ttl, retention, maxRetentionSeconds*1000) / 1000 * 1000 // SQS reports whole seconds
+	period, _ := settings.Get(protocol.SettingRetention)
+	if ttl, _ := settings.Get(protocol.SettingTTL); ttl != 0 && (period == 0 || ttl < period) {
+		period = ttl
+	}
+	return cmp.Or(period, maxRetentionSeconds*1000) / 1000 * 1000 // SQS reports whole seconds
 }
 
 const notVisible = "ApproximateNumberOfMessagesNotVisible"

@@ -159,7 +159,7 @@ func TestTTLIsNotRaisedForOtherQueues(t *testing.T) {
 		own := e.create("own", nil)
 		require.Empty(t, e.set(own, "MessageRetentionPeriod", "400000"))
 		must(c.CreateSubscription(ctx, "own", protocol.SubscriptionSpec{Name: "audit"}, false))
-		require.Equal(t, refused, e.set(own, "MessageRetentionPeriod", "500000"))
+		require.Empty(t, e.set(own, "MessageRetentionPeriod", "500000"), "the period is no limit of the other queue")
 	})
 }
 
@@ -184,6 +184,32 @@ func TestSharedTopicTakesAnUnchangedOrLongerRetention(t *testing.T) {
 			require.NotEmpty(t, e.set(q, "MessageRetentionPeriod", fmt.Sprint(test.period-1)))
 		})
 	}
+}
+
+func TestRetentionPeriodEndsOnlyTheMessagesOfTheSQSQueue(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx := t.Context()
+		for _, name := range []string{"released", "prolonged"} { // as release 0.10.0 creates them
+			must(c.CreateTopic(ctx, name, protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 60_000},
+				{ID: protocol.SettingRetention, Value: 60_000}, {ID: protocol.SettingMaxMessageBytes, Value: 1<<20 + 128<<10}}, false))
+		}
+		queues := map[string]*string{}
+		for _, name := range []string{"new", "released", "prolonged"} {
+			queues[name] = e.create(name, map[string]string{"MessageRetentionPeriod": "60"})
+			must(c.CreateSubscription(ctx, name, protocol.SubscriptionSpec{Name: "billing"}, false))
+			e.send(queues[name], "order")
+		}
+		require.Empty(t, e.set(queues["prolonged"], "MessageRetentionPeriod", "120"))
+		testenv.Sleep(61 * time.Second)
+		require.Empty(t, e.receive(queues["new"], 0))
+		require.Empty(t, e.receive(queues["released"], 0))
+		require.Equal(t, "1 0 0", e.counts(queues["prolonged"]))
+		testenv.Sleep(5 * time.Minute)
+		for name, q := range queues {
+			require.Empty(t, e.receive(q, 0), name)
+			require.EqualValues(t, 1, must(c.DescribeSubscription(ctx, name, "billing")).Counts.Ready, name)
+		}
+	})
 }
 
 func TestWaitingReceiveFindsAnAddedPartition(t *testing.T) {

@@ -35,6 +35,27 @@ func letters(t *testing.T, c *client.Client, topic string) int {
 	return int(counts.Ready + counts.Leased + counts.Retrying)
 }
 
+func TestDeadLetterThatExpiredForSQSClientsCanBeRedriven(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		e, c := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil), b.Client()
+		dead, q := e.withDeadLetters()
+		require.Empty(t, e.set(dead, "MessageRetentionPeriod", "60"))
+		e.fail(q, "pay")
+		testenv.Sleep(5 * time.Minute)
+		require.Empty(t, e.receive(dead, 0))
+		require.Equal(t, 1, letters(t, c, "dead"))
+
+		// After a restart, the broker compares the two queues, and the letter is within the period again.
+		require.Empty(t, e.set(dead, "MessageRetentionPeriod", "3600"))
+		b.Restart(false)
+		testenv.Sleep(5 * time.Second)
+		require.Empty(t, e.receive(dead, 0))
+		must(c.Redrive(t.Context(), "dead", client.RedriveOptions{}))
+		require.Equal(t, []string{"pay"}, e.drain(q))
+	})
+}
+
 func TestRemovedDeadLetterIsGoneEverywhereAndAudited(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		ctx, e := t.Context(), s.as("owner", secret)

@@ -17,13 +17,24 @@ import (
 // keptLog describes the readers that the broker cannot know, because they replay a log without a group.
 const keptLog = "a log that was set up outside SQS"
 
-// madeForQueue reports whether a topic still has the settings with which makeTopic creates one. They identify the
-// queues of every release, and an operator who changes them takes the topic over.
+// madeForQueue reports whether a topic still has settings that makeTopic could have given it. They identify the queues
+// of every release, and an operator who changes them takes the topic over.
 func madeForQueue(settings protocol.TopicSettings) bool {
 	size, _ := settings.Get(protocol.SettingMaxMessageBytes)
 	ttl, _ := settings.Get(protocol.SettingTTL)
 	retention, _ := settings.Get(protocol.SettingRetention)
-	return size == topicMessageBytes && ttl != 0 && ttl == retention
+	isPeriod := retention != 0 && retention <= maxRetentionSeconds*1000
+	return size == jobwire.SQSMaxMessageBytes && isPeriod && (ttl == 0 || ttl == retention)
+}
+
+// sharedTTL returns the ttl that applies to all queues of a topic, in milliseconds, or 0. Gateways up to release 0.10.0
+// stored a copy of MessageRetentionPeriod in that setting, which the broker ignores.
+func sharedTTL(settings protocol.TopicSettings) uint64 {
+	if madeForQueue(settings) {
+		return 0
+	}
+	ttl, _ := settings.Get(protocol.SettingTTL)
+	return ttl
 }
 
 // otherUse describes what uses a topic besides its SQS queue, for an error message. It returns "" if nothing does.
@@ -59,9 +70,18 @@ func (x *exchange) readersOf(topic string) (all jobwire.Readers, err error) {
 	return all, err
 }
 
-// retentionCommand is how an operator gives a topic the result of retentionSettings.
-func retentionCommand(topic string, settings protocol.TopicSettings) string {
-	return fmt.Sprintf("millrace topics set %s ttl=%[2]ds retention=%[2]ds", topic, settings[0].Value/1000)
+// retentionCommand is how an operator gives a topic with the settings current the period in given, a result of
+// retentionSettings.
+func retentionCommand(topic string, current, given protocol.TopicSettings) string {
+	seconds := given[0].Value / 1000
+	command := fmt.Sprintf("millrace topics set %s retention=%ds", topic, seconds)
+	switch ttl, _ := current.Get(protocol.SettingTTL); {
+	case ttl == 0:
+		return command
+	case madeForQueue(current):
+		return command + " ttl=0"
+	}
+	return fmt.Sprintf("%s ttl=%ds", command, seconds)
 }
 
 // checkDeletion refuses to delete a queue whose topic has other readers, who would lose their messages. A topic that

@@ -1,0 +1,33 @@
+package catalog
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+)
+
+// JobTTL returns for how long a queue of the topic delivers a message, or 0 for no limit. That is the topic's ttl. The
+// queue of SQS clients also stops at the retention, which is their MessageRetentionPeriod, even if the topic keeps the
+// message for another queue.
+func (s *Settings) JobTTL(queue *protocol.SubscriptionSpec) time.Duration {
+	ttl := s.TTL
+	if s.ttlIsSQSPeriod() {
+		ttl = 0
+	}
+	if queue.Name != jobwire.SQSSubscription || settingrules.Retains("", queue) {
+		return ttl
+	}
+	removesByAge := s.Retention > 0 && s.Cleanup&protocol.CleanupDelete != 0 && s.Policy != protocol.RetainInterest
+	if removesByAge && (ttl == 0 || s.Retention < ttl) {
+		return s.Retention
+	}
+	return ttl
+}
+
+// ttlIsSQSPeriod reports whether an SQS gateway of release 0.10.0 or earlier has created the topic. It stored
+// MessageRetentionPeriod as the ttl too, which was never meant for the topic's other queues.
+func (s *Settings) ttlIsSQSPeriod() bool {
+	return s.MaxMessageBytes == jobwire.SQSMaxMessageBytes && s.TTL == s.Retention
+}
