@@ -225,7 +225,7 @@ func (s *stagedTopic) noteExpiry(t *Topic, was catalog.Settings) error {
 			return err
 		}
 	}
-	s.result.Expiring = old.Losses()
+	s.result.Expiring = append(old.Losses(), t.expiringJobs(&was, s.result.Cut, now)...)
 	s.result.Notes = append(s.result.Notes, old.Notes()...)
 	return nil
 }

@@ -105,7 +105,7 @@ func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
 //
 // Applications do not need this function.
 func FenceRestoredProducers(ctx context.Context, o Options) (notes []string, err error) {
-	o.FS = onlyCoordinators{o.FS}
+	o.FS = onlyTopics{o.FS, func(name string) bool { return name == txn.Topic }}
 	b, err := openIdle(o)
 	if err != nil {
 		return nil, err
@@ -141,17 +141,20 @@ func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, er
 	return notes, nil
 }
 
-// onlyCoordinators hides all other topics of a data directory, so that a broker does not replay their logs.
-type onlyCoordinators struct{ vfs.FS }
+// onlyTopics hides the other topics of a data directory, so that a broker does not replay their logs.
+type onlyTopics struct {
+	vfs.FS
+	shows func(topic string) bool
+}
 
 // ReadDir implements vfs.FS.
-func (d onlyCoordinators) ReadDir(dir string) ([]vfs.Entry, error) {
+func (d onlyTopics) ReadDir(dir string) ([]vfs.Entry, error) {
 	entries, err := d.FS.ReadDir(dir)
 	if dir != catalog.Root {
 		return entries, err
 	}
 	return slices.DeleteFunc(entries, func(e vfs.Entry) bool {
 		name, _, _ := catalog.Split(e.Name)
-		return name != txn.Topic
+		return !d.shows(name)
 	}), err
 }

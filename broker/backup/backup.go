@@ -22,6 +22,10 @@ type Options struct {
 	FollowOptions
 }
 
+// copiesUsers reports whether the backup has the users, tokens and rules. One of selected topics does not, because it
+// may be handed to those who own only these topics.
+func (o *Options) copiesUsers() bool { return !o.NoUsers && len(o.Topics) == 0 }
+
 // handOverTime is how long a leader gets to hand over a damaged replica.
 const handOverTime = 2 * time.Second
 

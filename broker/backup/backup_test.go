@@ -23,7 +23,6 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // The timeout and polling interval of the tests.
@@ -179,15 +178,7 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	require.Empty(t, must(t, "backup", b.Dir(), plain).Notes, "there are no users")
 	require.Empty(t, must(t, "restore", plain, filepath.Join(t.TempDir(), "other")).Notes)
 
-	users := func(dir string) *guard.Guard {
-		disk, err := vfs.OS(dir)
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, disk.Close()) })
-		g, err := guard.Open(disk, func() int64 { return 1 }, nil)
-		require.NoError(t, err)
-		return g
-	}
-	g := users(b.Dir())
+	g := usersIn(t, b.Dir())
 	for _, name := range []string{"root", "shop", "billing"} { // the last ones are appended as edits
 		put, err := (&access.UserChange{New: true}).Request(make([]byte, 16))
 		require.NoError(t, err)
@@ -209,7 +200,7 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	require.NoError(t, errors.Join(err, out.Close()))
 	require.EqualValues(t, 0o600, info.Mode().Perm())
 	must(t, "restore", file, to)
-	got, err := users(to).Table().Encode()
+	got, err := usersIn(t, to).Table().Encode()
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 
@@ -217,6 +208,11 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, m.access, "a continuous backup has them too")
 	require.NoError(t, m.close())
+
+	must(t, "backup", b.Dir(), file, "--topic", "a")
+	to = filepath.Join(t.TempDir(), "one topic")
+	must(t, "restore", file, to)
+	require.NoFileExists(t, filepath.Join(to, guard.File), "those who get one topic get no password keys")
 
 	// A file that cannot be copied stops the backup, unless it is left out.
 	require.NoError(t, os.WriteFile(filepath.Join(b.Dir(), guard.File), []byte("what only this broker may know"), 0o600))

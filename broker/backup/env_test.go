@@ -40,7 +40,7 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) cutter 
 
 // archiveCluster writes a backup of the cluster that cl leads to.
 func archiveCluster(ctx context.Context, cl rpc.Asker, file string, o Options) (*Report, error) {
-	s := &clusterSource{reader: cl, topics: o.Topics, users: !o.NoUsers, once: true, now: time.Now}
+	s := &clusterSource{reader: cl, topics: o.Topics, users: o.copiesUsers(), once: true, now: time.Now}
 	return Archive(ctx, quiet(), Source{cut: s.cut}, file, o)
 }
 

@@ -18,7 +18,11 @@ func TestARestoreThatWouldExpireAtOnceIsRefused(t *testing.T) {
 	for name, id := range map[string]protocol.SettingID{"ttl": protocol.SettingTTL, "retention": protocol.SettingRetention} {
 		testenv.Run(t, func(t *testing.T) {
 			s := standaloneSite(t, nil)
-			archive := s.deleted(1, protocol.Setting{ID: id, Value: 4000})
+			made(t, s.cl, "orders", protocol.Setting{ID: id, Value: 4000})
+			s.addQueue("orders", "w")
+			sent(t, s.cl, "orders", "waits")
+			archive := s.backUp()
+			require.NoError(t, s.cl.DeleteTopic(t.Context(), "orders"))
 			offline := func(dir string, flags ...string) outcome {
 				return run(t.Context(), bytes.NewReader(archive), append([]string{"restore", "-", dir}, flags...)...)
 			}
@@ -61,20 +65,52 @@ func TestTheUsualAgingOfABusyTopicIsRestored(t *testing.T) {
 	})
 }
 
-func TestARestoreIsRefusedIfTheTTLWouldExpireAnyJob(t *testing.T) {
+func (s *site) addQueue(topic, name string) {
+	_, err := s.cl.CreateSubscription(s.Context(), topic, protocol.SubscriptionSpec{Name: name}, false)
+	require.NoError(s, err)
+}
+
+func TestOnlyAnUnfinishedJobThatWouldExpireRefusesARestore(t *testing.T) {
+	onEachSite(t, func(s *site) {
+		made(s.T, s.cl, "orders", partitions(1), protocol.Setting{ID: protocol.SettingTTL, Value: 60_000})
+		s.addQueue("orders", "w")
+		sent(s.T, s.cl, "orders", "finished")
+		s.settle("orders", false)
+		testenv.Sleep(20 * time.Second)
+		sent(s.T, s.cl, "orders", "waits", "waits")
+		testenv.Sleep(20 * time.Second)
+		sent(s.T, s.cl, "orders", "young")
+		archive := s.backUp()
+		restores := func(as string) []outcome {
+			return []outcome{run(s.Context(), bytes.NewReader(archive), "restore", "-", s.TempDir()), s.restore(archive, "orders", "--as", as)}
+		}
+		testenv.Sleep(25 * time.Second)
+		for _, got := range restores("early") {
+			require.Zero(s, got.code, got.stderr)
+		}
+		testenv.Sleep(20 * time.Second)
+		for _, got := range restores("late") {
+			require.Equal(s, cli.ExitRuntime, got.code)
+			require.Contains(s, got.stderr, "ttl would expire 2 unfinished jobs")
+		}
+	})
+}
+
+func TestARestoreIsRefusedIfAMessageOfSQSWouldExpire(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := standaloneSite(t, nil)
-		_, err := s.cl.CreateTopic(t.Context(), "orders", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 10_000}}, false)
-		require.NoError(t, err)
-		for range 9 {
-			sent(t, s.cl, "orders", "m")
-			testenv.Sleep(time.Second)
-		}
+		made(t, s.cl, "orders", protocol.Setting{ID: protocol.SettingRetention, Value: 60_000})
+		s.addQueue("orders", "sqs")
+		s.addQueue("orders", "billing")
+		sent(t, s.cl, "orders", "old")
+		testenv.Sleep(30 * time.Second)
+		sent(t, s.cl, "orders", "new", "new", "new")
 		archive := s.backUp()
-		testenv.Sleep(3500 * time.Millisecond)
+		testenv.Sleep(40 * time.Second)
 		got := run(t.Context(), bytes.NewReader(archive), "restore", "-", t.TempDir())
-		require.Equal(t, cli.ExitRuntime, got.code)
-		require.Contains(t, got.stderr, "3 of 9 records")
+		require.Contains(t, got.stderr, "retention would expire 1 unfinished job")
+		got = run(t.Context(), bytes.NewReader(archive), "restore", "-", t.TempDir(), "--set", "retention=1h")
+		require.Zero(t, got.code, got.stderr)
 	})
 }
 
@@ -85,6 +121,7 @@ func TestFollowingTheAdviceForAnOldBackupShortensNoTopic(t *testing.T) {
 		made(t, s.cl, "long", protocol.Setting{ID: protocol.SettingRetention, Value: 3_600_000})
 		made(t, s.cl, "short", protocol.Setting{ID: protocol.SettingRetention, Value: 4000})
 		made(t, s.cl, "timed", protocol.Setting{ID: protocol.SettingTTL, Value: 4000})
+		s.addQueue("timed", "w")
 		sent(t, s.cl, "forever", "old")
 		sent(t, s.cl, "long", "old")
 		testenv.Sleep(time.Minute)
@@ -98,10 +135,11 @@ func TestFollowingTheAdviceForAnOldBackupShortensNoTopic(t *testing.T) {
 			return run(t.Context(), bytes.NewReader(archive), append([]string{"restore", "-", dir}, flags...)...)
 		}
 		require.Contains(t, restore().stderr, "--set retention=DURATION")
-		require.Contains(t, restore("--set", "retention=30s").stderr, "--set ttl=0")
+		require.Contains(t, restore("--set", "retention=30s").stderr, "--set ttl=DURATION")
 		got := restore("--set", "retention=30s", "--set", "ttl=20s")
 		require.Zero(t, got.code, got.stderr)
 		require.Contains(t, got.stdout+got.stderr, "forever: it keeps its longer retention")
+		require.Contains(t, got.stdout+got.stderr, "timed: its ttl was 4")
 
 		tree, err := vfs.OS(dir)
 		require.NoError(t, err)
@@ -124,10 +162,11 @@ func TestFollowingTheAdviceForAnOldBackupShortensNoTopic(t *testing.T) {
 }
 
 func TestATopicIsNotRestoredWithAShorterLimitThatRemovesMessages(t *testing.T) {
-	for _, limit := range []string{"retention", "ttl"} {
+	for limit, loss := range map[string]string{"retention": "1 of 4 records", "ttl": "1 unfinished job"} {
 		testenv.Run(t, func(t *testing.T) {
 			s := standaloneSite(t, nil)
 			made(t, s.cl, "orders", protocol.Setting{ID: protocol.SettingRetention, Value: 0})
+			s.addQueue("orders", "w")
 			sent(t, s.cl, "orders", "old")
 			testenv.Sleep(time.Minute)
 			sent(t, s.cl, "orders", "new", "new", "new")
@@ -135,7 +174,7 @@ func TestATopicIsNotRestoredWithAShorterLimitThatRemovesMessages(t *testing.T) {
 
 			got := s.restore(archive, "orders", "--as", "copy", "--set", limit+"=30s")
 			require.Equal(t, cli.ExitRuntime, got.code)
-			require.Contains(t, got.stderr, "1 of 4 records")
+			require.Contains(t, got.stderr, loss)
 			s.restored(archive, "orders", "--as", "copy", "--set", limit+"=30s", "--allow-expiry")
 			s.restored(archive, "orders", "--as", "harmless", "--set", limit+"=1h")
 		})

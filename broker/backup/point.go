@@ -125,6 +125,8 @@ func openPoint(ctx context.Context, env Env, location string, topics []string, o
 	if err != nil {
 		return nil, err
 	}
+	archive.store = store
+	archive.isNewest = o.At == "" && view.Skipped.Chain == 0
 	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: o.notes(view, topics, q.At, env.Now())}
 	in.finish = func(err error) error {
 		err = archive.close(err)

@@ -26,6 +26,9 @@ type pointArchive struct {
 	large  []pointFile // have it in data objects
 	size   int64       // of large
 
+	store    backupstore.Store
+	isNewest bool // the store has no later point
+
 	staged bool // large is in the target directory already, and the archive has empty entries for the logs
 
 	// set by the first Read

@@ -62,7 +62,7 @@ func FromCluster(ctx context.Context, env Env, addrs string, o Options) (_ Sourc
 		return Source{}, nil, err
 	}
 	all := newConnections(ctx, env, cl)
-	s := &clusterSource{cl: cl, reader: all, topics: o.Topics, users: !o.NoUsers, once: o.Store == "", now: env.Now}
+	s := &clusterSource{cl: cl, reader: all, topics: o.Topics, users: o.copiesUsers(), once: o.Store == "", now: env.Now}
 	return Source{cut: s.cut, name: clusterName(addrs)}, all.close, nil
 }
 
@@ -81,7 +81,7 @@ func cutStandalone(ctx context.Context, tree vfs.FS, o Options, now func() time.
 	s.head = backupfile.Head{Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
 		Access: backupfile.Exists(tree, guard.File)}
 	s.head.SetLevel(levelOfDirectory(tree))
-	if !o.NoUsers {
+	if o.copiesUsers() {
 		if err := s.addUsers(); err != nil {
 			return nil, errors.Join(err, s.close())
 		}

@@ -43,7 +43,7 @@ func cutSurvivor(ctx context.Context, disk vfs.FS, dir string, o Options, now fu
 			p.manifest.Epoch += image.Epochs[p.dir]
 		}
 	}
-	if o.NoUsers {
+	if !o.copiesUsers() {
 		s.access = nil
 	}
 	return s, nil

@@ -43,6 +43,7 @@ type RestoreOptions struct {
 	// set by RestoreDirectory
 	now    func() time.Time
 	stored *pointArchive // the archive, if it comes from a store
+	later  *laterUsers   // of that store; may be nil
 }
 
 // RestoreDirectory restores the archive or store name into the data directory dir. The name - is standard input.
@@ -58,6 +59,8 @@ func RestoreDirectory(ctx context.Context, env Env, name, dir string, o RestoreO
 		p := env.Progress("restore", from.size)
 		defer p.Finish()
 		archive = &counted{from, p}
+	} else if o.later, err = o.stored.newestUsers(ctx); err != nil {
+		return nil, from.finish(err)
 	}
 	report, err := restore(ctx, archive, dir, o)
 	if err := from.finish(err); err != nil {
@@ -113,13 +116,14 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 		if err := r.unpack(ctx, from, options); err != nil {
 			return err
 		}
-		if err := checkExpiry(r.got.Expiring, o.AllowExpiry); err != nil {
+		if err := r.checkExpiry(o.now, o.AllowExpiry); err != nil {
 			return err
 		}
 		if !existing {
 			if r.got.Access != nil {
-				r.report.note("users, passwords and tokens are those of the backup, and cluster.admin_password_file does not change them; " +
-					"to set another password, run millrace user passwd NAME FILE --data-dir DIR")
+				if err := r.reviewUsers(o.later); err != nil {
+					return err
+				}
 			}
 			return r.moveIntoEmpty(dir)
 		}
@@ -177,13 +181,19 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 	return r.endTransactions(ctx, o.Now)
 }
 
+// brokerOptions are those of a temporary broker that opens the staged topics.
+func (r *restorer) brokerOptions(now func() time.Time) broker.Options {
+	o := broker.Options{FS: vfs.Folder(r.tree, r.stage), Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
+	o.UpgradeHold = meta.HoldAt(r.got.Head.Level) // what it stores must not exceed the level that the directory gets
+	return o
+}
+
 // endTransactions ends the transactions that were open when the backup was made, by opening the staged topics as a
 // broker would. If the transaction coordinators' topic is restored too, the old producers are fenced. Otherwise that
 // topic serves only to end the transactions, and is then removed from the staging directory.
 func (r *restorer) endTransactions(ctx context.Context, now func() time.Time) (err error) {
 	got, stage := r.got, vfs.Folder(r.tree, r.stage)
-	options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
-	options.UpgradeHold = meta.HoldAt(got.Head.Level) // what it stores must not exceed the level that the directory gets
+	options := r.brokerOptions(now)
 	var notes []string
 	switch {
 	case got.KeepsCoordinators:

@@ -62,6 +62,10 @@ type Unpacked struct {
 	Files      int
 	Bytes      int64
 
+	// Aging has the topics in which jobs may have expired since the backup, with the settings that they had then. The
+	// caller counts those jobs with broker.ExpiringJobs.
+	Aging map[string]catalog.Settings
+
 	// FormerIDs is not nil if the caller has to end open transactions, with broker.EndRestoredTransactions.
 	FormerIDs map[uint64]uint64
 	// Coordinators is the directory below stage that was extracted only for that, and is not restored. It may be empty.
@@ -318,7 +322,11 @@ func (r *restorer) finish(ctx context.Context) error {
 	if err := r.open(ctx, logs, owners); err != nil {
 		return err
 	}
+	r.report.Aging = map[string]catalog.Settings{}
 	for _, t := range r.topics {
+		if t.name != txn.Topic && (t.known.Settings.TTL > 0 || t.expiry.aged > 0) {
+			r.report.Aging[t.name] = t.stored
+		}
 		for _, loss := range t.expiry.Losses() {
 			r.report.Expiring = append(r.report.Expiring, t.name+": "+loss)
 		}
@@ -367,6 +375,9 @@ func (r *restorer) lengthen(t *restored, id protocol.SettingID, limit *time.Dura
 	if isShorter(catalog.Millis(value), *limit) {
 		r.report.Notes = append(r.report.Notes, t.name+": it keeps its longer "+id.Spec().Name)
 		return
+	}
+	if *limit != catalog.Millis(value) {
+		r.report.Notes = append(r.report.Notes, fmt.Sprintf("%s: its %s was %s, and stays raised until you set it again", t.name, id.Spec().Name, display.Span(*limit)))
 	}
 	*limit = catalog.Millis(value)
 }

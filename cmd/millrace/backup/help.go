@@ -2,7 +2,7 @@ package backup
 
 // This file has the parts of help that several commands share.
 
-const usersHelp = "The backup includes users, tokens and rules with their password keys, unless --no-users is given.\n"
+const usersHelp = "The backup includes users, tokens and rules with their password keys, unless --topic or --no-users is given.\n"
 
 const followHelp = "# Continuous backups\n" +
 	"With --follow STORE instead of FILE, it runs until it is stopped and stores what is new every few seconds. " +
@@ -15,5 +15,5 @@ const storeHelp = "# Restoring from a continuous backup\n" +
 	`used, or the last such point at or before --at. With -o json, "point" identifies it.` + "\n"
 
 const expiryHelp = "# Old backups\n" +
-	"A restore is refused if retention would take at least half of a topic's messages at once, or ttl or a lowered retention any. " +
-	"Keep them with --set retention=DURATION or --set ttl=0, or give them up with --allow-expiry.\n"
+	"A restore is refused if retention would take at least half of a topic's messages at once, a lowered retention any, or if an unfinished job would expire. " +
+	"Keep them with --set retention=DURATION or --set ttl=DURATION, or give them up with --allow-expiry.\n"

@@ -1,0 +1,35 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
+)
+
+// AgedJobs counts unfinished jobs that have outlived their queue's time to live, by the topic's setting that gives it.
+// A job counts twice if both settings would have to be raised.
+type AgedJobs struct{ ByTTL, ByRetention uint64 }
+
+// CountAgedJobs adds the jobs of a restored partition that would expire at once. It leaves out those that were too old
+// already at the time cut of the backup, when the topic had the settings was. Times are in ns since 1970.
+func (p *Core) CountAgedJobs(aged *AgedJobs, was *catalog.Settings, cut, now int64) {
+	if p.partLog.Unavailable() != nil {
+		return
+	}
+	settings := p.topic.Settings()
+	st := p.lockState()
+	defer st.Unlock()
+	for _, q := range st.queues {
+		ttl := q.ttl()
+		first, end := p.firstWithin(was.JobTTL(&q.spec), cut), p.firstWithin(ttl, now)
+		if first >= end {
+			continue
+		}
+		jobs, _ := q.machine.Unsettled(first, end)
+		if ttl == settings.TTL {
+			aged.ByTTL += jobs
+		}
+		if ttl == settings.Retention && q.spec.Name == jobwire.SQSSubscription {
+			aged.ByRetention += jobs
+		}
+	}
+}
