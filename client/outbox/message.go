@@ -23,7 +23,7 @@ import (
 var messageFields = []string{"id", "key", "key_base64", "value", "value_base64", "headers", "priority", "lane",
 	"at", "delay", "ttl", "max_attempts", "partition"}
 
-// rowPrefix begins every row of this package; see isStoredAsUTF8.
+// rowPrefix begins every row of this package; see errAmbiguousEncoding.
 const rowPrefix = `{"id":`
 
 // encode returns the column for a message that has an ID.
@@ -97,6 +97,9 @@ const shortestTTL = time.Millisecond
 func decode(topic string, r *row, now time.Time) (m client.Message, err error) {
 	if r.size > maxRowBytes {
 		return m, errRowTooLarge(r.size)
+	}
+	if r.unreadable != nil {
+		return m, r.unreadable
 	}
 	line := bytes.TrimSpace(r.line)
 	if len(line) == 0 {

@@ -1,17 +1,13 @@
 package outbox
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 )
 
 // This file has the relay's SQL.
@@ -27,6 +23,8 @@ type row struct {
 	created float64 // seconds since 1970
 	size    int64   // of the column message
 	line    []byte  // that column; nil if it is larger than maxRowBytes
+
+	unreadable error // why line could not be converted to UTF-8
 }
 
 func unixTime(seconds float64) time.Time { return time.UnixMicro(int64(math.Round(seconds * 1e6))) }
@@ -80,9 +78,10 @@ func (tx transaction) listOf(seqs []int64) string {
 	return tx.listStart + strings.Join(numbers, ",") + tx.listEnd
 }
 
-// readRows returns a page of the oldest rows that meet a condition. The first of its arguments is the topic.
+// readRows returns a page of the oldest rows that meet a condition, whose arguments are the topic and further.
 // If not even the oldest fits into the room, it returns none and sets room.needed.
-func (tx transaction) readRows(ctx context.Context, room *room, condition string, args ...any) ([]row, error) {
+func (tx transaction) readRows(ctx context.Context, room *room, condition, topic string, further ...any) ([]row, error) {
+	args := append([]any{topic}, further...)
 	cost := fmt.Sprintf("%d + CASE WHEN size <= %d THEN size ELSE 0 END", rowOverhead, maxRowBytes)
 	// The limit is a subquery to hide it from PostgreSQL's planner, which then prefers the index's order. Statistics
 	// from before a burst would otherwise make it sort all of the topic's rows for each page.
@@ -92,12 +91,12 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 			WHERE topic = $1 AND %[4]s
 			ORDER BY seq LIMIT (SELECT CAST($%[5]d AS bigint))
 		)
-		SELECT seq, created, size, CASE WHEN size <= %[7]d AND total <= $%[6]d THEN message END
+		SELECT seq, created, size, CASE WHEN size <= %[7]d AND total <= $%[6]d THEN %[9]s END
 		FROM (
 			SELECT *, sum(%[8]s) OVER (ORDER BY seq ROWS UNBOUNDED PRECEDING) AS total FROM oldest
 		) AS summed
 		WHERE total - (%[8]s) <= $%[6]d ORDER BY seq`,
-		tx.created, tx.size, tx.table, condition, len(args)+1, len(args)+2, maxRowBytes, cost)
+		tx.created, tx.size, tx.table, condition, len(args)+1, len(args)+2, maxRowBytes, cost, tx.storedMessage())
 	limit := min(pageRows, room.bytes/rowOverhead)
 	args = append(args, limit, room.bytes)
 	page, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
@@ -115,41 +114,7 @@ func (tx transaction) readRows(ctx context.Context, room *room, condition string
 	if overflows {
 		page = page[:len(page)-1]
 	}
-	return page, tx.convertToUTF8(ctx, args[0], page)
-}
-
-// isStoredAsUTF8 reports whether a row needs no conversion from the database's encoding. That is so for ASCII, and for
-// the rows that encode wrote without escapes, as it did up to release 0.9.0: pgx stores their UTF-8 unconverted.
-func isStoredAsUTF8(line []byte) bool {
-	isASCII := !slices.ContainsFunc(line, func(b byte) bool { return b >= utf8.RuneSelf })
-	return isASCII || bytes.HasPrefix(line, []byte(rowPrefix+`"`)) && utf8.Valid(line)
-}
-
-// convertToUTF8 reads those rows again that may have arrived in the database's own encoding.
-func (tx transaction) convertToUTF8(ctx context.Context, topic any, page []row) error {
-	unconverted := map[int64]*row{}
-	for i := range page {
-		if tx.canConvert && !isStoredAsUTF8(page[i].line) {
-			unconverted[page[i].seq] = &page[i]
-		}
-	}
-	if len(unconverted) == 0 {
-		return nil
-	}
-	query := fmt.Sprintf(`
-		SELECT seq, convert_to(message, 'UTF8') FROM %s
-		WHERE topic = $1 AND %s AND seq BETWEEN $3 AND $4`, tx.table, tx.seqInList)
-	args := []any{topic, tx.listOf(slices.Collect(maps.Keys(unconverted))), page[0].seq, page[len(page)-1].seq}
-	converted, err := collect(ctx, tx, query, args, func(rows *sql.Rows, r *row) error {
-		return rows.Scan(&r.seq, &r.line)
-	})
-	if err != nil {
-		return fmt.Errorf("converting rows %d to %d to UTF-8: %w", page[0].seq, page[len(page)-1].seq, err)
-	}
-	for _, r := range converted {
-		unconverted[r.seq].line = r.line
-	}
-	return nil
+	return tx.convertToUTF8(ctx, topic, page)
 }
 
 // makeDurable lets the commit of this transaction wait until the commits that it has seen are on disk. With

@@ -31,7 +31,7 @@ type transaction struct {
 	incarnation string // changes with the server, TRUNCATE and RESTART, after which numbers can be used again
 	roundTrip   time.Duration
 	readOnly    bool
-	canConvert  bool // the database has a known encoding other than UTF-8
+	encoding    string // of the database
 }
 
 // work is the content of a transaction.
@@ -81,7 +81,7 @@ func (q queries) transact(ctx context.Context, db *sql.DB, statements work) erro
 }
 
 // begin fails if row-level security applies to the user. PostgreSQL would hide rows, or leave them undeleted, without
-// an error.
+// an error. In a UTF-8 database it also makes this transaction use UTF-8, whatever the session's default.
 func (tx *transaction) begin(ctx context.Context) error {
 	started := time.Now()
 	if _, err := tx.conn.ExecContext(ctx, beginInPostgreSQL); err != nil {
@@ -89,12 +89,13 @@ func (tx *transaction) begin(ctx context.Context) error {
 	}
 	tx.roundTrip = time.Since(started)
 	const query = `SELECT row_security_active($1::text), current_setting('transaction_read_only')::boolean,
-		getdatabaseencoding() NOT IN ('SQL_ASCII', 'UTF8'),
+		CASE getdatabaseencoding() WHEN 'UTF8' THEN set_config('client_encoding', 'UTF8', true)
+			ELSE getdatabaseencoding()::text END,
 		concat(date_part('epoch', pg_postmaster_start_time()), ' ', pg_relation_filenode($1::text::regclass),
 			' ', pg_relation_filenode(pg_get_serial_sequence($1::text, 'seq')::regclass))`
 	var rowSecurity bool
 	answer := tx.conn.QueryRowContext(ctx, query, tx.table)
-	if err := answer.Scan(&rowSecurity, &tx.readOnly, &tx.canConvert, &tx.incarnation); err != nil {
+	if err := answer.Scan(&rowSecurity, &tx.readOnly, &tx.encoding, &tx.incarnation); err != nil {
 		return explainMissingTable(err)
 	}
 	if rowSecurity {

@@ -165,7 +165,6 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		connection := connectionString(server) + " dbname=" + encoding
 		f := salesFixture(t, connect(t, connection))
 		f.add(message("sales", "k", "é学🙂")) // pgx converts nothing by default
-		f.addLine("sales", `{"id":"as in 0.9.0","key":"k","value":"Á”"}`)
 		f.db = connect(t, connection+" client_encoding=UTF8")
 		f.addLine("sales", `{"key":"k","value":"É»"}`)     // in LATIN1 and WIN1252, its bytes are also valid UTF-8
 		f.addLine("sales", `{"value":1,"\u20ac\u3042":1}`) // its refusal quotes characters that the database lacks
@@ -173,7 +172,48 @@ func TestRowsArriveIntactFromAnyEncoding(t *testing.T) {
 		f.db = connect(t, connection)
 		f.relay(defaults)
 		f.awaitRows("sales", 0, 1)
-		require.Equal(t, []string{"é学🙂", "Á”", "É»"}, f.values("sales"), encoding)
+		require.Equal(t, []string{"é学🙂", "É»"}, f.values("sales"), encoding)
+	}
+}
+
+func TestRowsArriveIntactWhateverTheEncodingOfTheSession(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	f := salesFixture(t, db)
+	values := []string{"café", "5 €", "FUß«"} // in LATIN1 they are invalid UTF-8, impossible, and other valid UTF-8
+	for _, value := range values {
+		f.addLine("sales", `{"key":"k","value":"`+value+`"}`)
+	}
+	f.db = connect(t, connectionString(server)+" client_encoding=LATIN1")
+	f.db.SetMaxOpenConns(1)
+	f.relay(defaults)
+	f.awaitRows("sales", 0, 0)
+	require.Equal(t, values, f.values("sales"))
+	require.Equal(t, 1, f.count(`SELECT count(*) WHERE pg_client_encoding() = 'LATIN1'`), "the application may share the session")
+}
+
+func TestRowThatCannotBeConvertedIsSetAside(t *testing.T) {
+	t.Parallel()
+	server, db := startPostgres(t, "fsync=off")
+	for encoding, want := range map[string][]string{"WIN1252": {"0é", "1é", "2é"}, "SQL_ASCII": {"0é", "1é", "Á”", "2é"}} {
+		_, err := db.Exec(fmt.Sprintf(`CREATE DATABASE "%[1]s" ENCODING '%[1]s' TEMPLATE template0`, encoding))
+		require.NoError(t, err)
+		connection := connectionString(server) + " dbname=" + encoding
+		raw := salesFixture(t, connect(t, connection)) // pgx converts nothing by default
+		f := *raw
+		f.db = connect(t, connection+" client_encoding=UTF8")
+		f.addLine("sales", `{"key":"good","value":"0é"}`)
+		raw.exec(`INSERT INTO millrace_outbox (topic, message)
+			VALUES ('sales', '{"key":"bad","value":"' || convert_from('\x81', getdatabaseencoding()) || '"}')`)
+		f.addLine("sales", `{"key":"bad","value":"waits behind it"}`)
+		f.addLine("sales", `{"key":"good","value":"1é"}`)
+		ambiguous := map[string]string{"WIN1252": "other", "SQL_ASCII": "good"}[encoding]
+		raw.addLine("sales", `{"id":"as in 0.9.0","key":"`+ambiguous+`","value":"Á”"}`)
+		f.addLine("sales", `{"key":"good","value":"2é"}`)
+
+		f.relay(defaults)
+		f.awaitRows("sales", 1, 5-len(want))
+		require.Equal(t, want, f.values("sales"), encoding)
 	}
 }
 
