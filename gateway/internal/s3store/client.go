@@ -3,8 +3,12 @@ package s3store
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
+	"net/url"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +17,7 @@ import (
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/sts"
 )
 
 // idleConnections covers the requests that backupstore has in flight.
@@ -104,7 +109,40 @@ func loadSettings(ctx context.Context) (aws.Config, error) {
 		// HTTP/2 would put all transfers on one connection, and repeat a stalled one there.
 		t.ForceAttemptHTTP2, t.TLSClientConfig.NextProtos = false, []string{"http/1.1"}
 	})
-	return config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithDefaultRegion("us-east-1"))
+	settings, err := config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithDefaultRegion("us-east-1"))
+	if err != nil {
+		return aws.Config{}, err
+	}
+	return settings, checkWebIdentity(settings)
+}
+
+// checkWebIdentity refuses settings with which the SDK would send a web identity token to Amazon's STS, although the store
+// is at another provider. That happens if only S3 has an endpoint. The token is a credential for that provider.
+func checkWebIdentity(settings aws.Config) error {
+	provider, ok := settings.Credentials.(aws.CredentialProviderSource)
+	if !ok {
+		return nil
+	}
+	sendsToken := slices.ContainsFunc(provider.ProviderSources(), func(source aws.CredentialSource) bool {
+		return source == aws.CredentialSourceEnvVarsSTSWebIDToken || source == aws.CredentialSourceProfileSTSWebIDToken
+	})
+	store := newClient(settings).Options().BaseEndpoint
+	if !sendsToken || store == nil || isAtAmazon(*store) || sts.NewFromConfig(settings).Options().BaseEndpoint != nil {
+		return nil
+	}
+	return errors.New("S3 is at another provider, but the web identity token would be sent to Amazon: " +
+		"set AWS_ENDPOINT_URL_STS to the service that should get the token")
+}
+
+// isAtAmazon reports whether an endpoint is one of Amazon's, such as that of a VPC.
+func isAtAmazon(endpoint string) bool {
+	parsed, err := url.Parse(endpoint)
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc([]string{".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".api.aws"}, func(domain string) bool {
+		return strings.HasSuffix(parsed.Hostname(), domain)
+	})
 }
 
 // newClient returns an S3 client whose options also suit other services with the same API.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/aws/aws-sdk-go-v2/service/sts"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -72,4 +73,37 @@ func TestAcceptEncodingIsSentButNotSigned(t *testing.T) {
 		assert.NotContains(t, r.Header.Get("Authorization"), "accept-encoding")
 	})
 	require.NoError(t, s.store.Create(t.Context(), "a", []byte("data")))
+}
+
+// Open sends nothing, and the only request is made when both endpoints are the mock.
+func TestWebIdentityTokenForAnotherProviderIsNotSentToAmazon(t *testing.T) {
+	s, token := newService(t), filepath.Join(t.TempDir(), "token")
+	mock := os.Getenv("AWS_ENDPOINT_URL")
+	replaceFile(t, token, "for-the-provider")
+	require.NoError(t, os.Unsetenv("AWS_ENDPOINT_URL")) // newService restores it
+	t.Setenv("AWS_ENDPOINT_URL_S3", mock)
+	open(t, "s3://bucket") // static keys need no STS
+
+	t.Setenv("AWS_ACCESS_KEY_ID", "")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
+	t.Setenv("AWS_ROLE_ARN", "arn:aws:iam::000000000000:role/backup")
+	t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", token)
+	_, err := Open(t.Context(), "s3://bucket")
+	require.ErrorContains(t, err, "set AWS_ENDPOINT_URL_STS")
+
+	t.Setenv("AWS_ENDPOINT_URL_STS", mock)
+	settings, err := loadSettings(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, &mock, sts.NewFromConfig(settings).Options().BaseEndpoint)
+	s.expect(func(w http.ResponseWriter, r *http.Request) {
+		assert.Equal(t, "for-the-provider", r.PostFormValue("WebIdentityToken"))
+		refuse(http.StatusForbidden, "AccessDenied")(w, r)
+	})
+	_, err = settings.Credentials.Retrieve(t.Context())
+	require.Error(t, err)
+}
+
+func TestEndpointsOfAmazonAreRecognized(t *testing.T) {
+	require.True(t, isAtAmazon("https://bucket.vpce-1.s3.eu-west-1.vpce.amazonaws.com:443"))
+	require.False(t, isAtAmazon("https://s3.amazonaws.com.example/.amazonaws.com"))
 }

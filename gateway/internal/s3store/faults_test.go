@@ -140,3 +140,29 @@ func TestListingTellsAMissingKeyFromAForbiddenOne(t *testing.T) {
 		require.ErrorContains(t, s.store.Read(t.Context(), "a", 0, make([]byte, 1)), "AccessDenied")
 	}
 }
+
+func TestTheRegionOfABucketElsewhereIsNamed(t *testing.T) {
+	s := newService(t)
+	s.expect(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-Amz-Bucket-Region", "eu-north-1")
+		refuse(http.StatusMovedPermanently, "PermanentRedirect")(w, r)
+	})
+	require.ErrorContains(t, s.store.List(t.Context(), "chain-", func(string, int64) {}), "AWS_REGION=eu-north-1")
+}
+
+func TestDirectoryBucketGetsOnlyWhatItSupports(t *testing.T) {
+	s := newService(t)
+	require.True(t, open(t, "s3://backups--euw1-az1--x-s3/site").isDirectoryBucket)
+	bucket := open(t, "s3://bucket/site") // for that name, the SDK would first ask the mock for a session
+	bucket.isDirectoryBucket = true
+	s.expect(func(w http.ResponseWriter, r *http.Request) {
+		assert.Equal(t, "site/", r.URL.Query().Get("prefix"))
+		listing("<Contents><Key>site/notes</Key></Contents><Contents><Key>site/chain-1/a</Key></Contents>")(w, r)
+	}, func(_ http.ResponseWriter, r *http.Request) {
+		assert.Empty(t, r.Header.Get("Content-MD5"))
+	})
+	var names []string
+	require.NoError(t, bucket.List(t.Context(), "chain-", func(name string, _ int64) { names = append(names, name) }))
+	require.Equal(t, []string{"chain-1/a"}, names)
+	require.NoError(t, bucket.Create(t.Context(), "a", []byte("data")))
+}

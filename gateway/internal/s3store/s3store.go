@@ -14,6 +14,7 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
 
@@ -26,10 +27,16 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 )
 
+// directoryBucketSuffix is reserved for the names of directory buckets.
+const directoryBucketSuffix = "--x-s3"
+
 type store struct {
 	clients *clients
 	bucket  string
 	prefix  string // empty, or with a final slash
+
+	// isDirectoryBucket is for S3 Express, which lists only whole directories, and does not support Content-MD5.
+	isDirectoryBucket bool
 }
 
 // Open implements backupstore.Opener. Credentials, region and endpoint come from where the SDK usually finds them.
@@ -45,7 +52,7 @@ func Open(ctx context.Context, url string) (backupstore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &store{clients, bucket, prefix}, nil
+	return &store{clients: clients, bucket: bucket, prefix: prefix, isDirectoryBucket: strings.HasSuffix(bucket, directoryBucketSuffix)}, nil
 }
 
 var (
@@ -63,6 +70,15 @@ func statusOf(err error) int {
 		return reply.HTTPStatusCode()
 	}
 	return 0
+}
+
+// regionOf returns the bucket's region if a failed request was sent to another one, and otherwise "".
+func regionOf(err error, code string) string {
+	reply, ok := errors.AsType[*awshttp.ResponseError](err)
+	if !ok || code != "PermanentRedirect" && code != "AuthorizationHeaderMalformed" {
+		return ""
+	}
+	return reply.Response.Header.Get("X-Amz-Bucket-Region")
 }
 
 // translate converts an error of the SDK to the form that backupstore expects, and adds the URL of the object.
@@ -83,7 +99,9 @@ func (s *store) translate(ctx context.Context, name string, err error) error {
 	}
 	status := statusOf(err)
 	brokenReply := status/100 == 2 // its body could not be read or parsed
-	switch {
+	switch region := regionOf(err, code); {
+	case region != "":
+		cause = fmt.Errorf("the bucket is in another region, so set AWS_REGION=%.40s: %w", region, cause)
 	case code == "PreconditionFailed":
 		cause = fs.ErrExist
 	case code == "NoSuchKey":
@@ -136,13 +154,17 @@ func (r progressReader) Read(p []byte) (int, error) {
 // A bucket with Object Lock demands a checksum. Over HTTPS the SDK would send one as a trailer, which some services
 // refuse and others store as part of the object. Content-MD5 is the one that S3 has always had.
 func (s *store) Create(ctx context.Context, name string, data []byte) error {
-	sum, content := md5.Sum(data), bytes.NewReader(data)
+	content := bytes.NewReader(data)
 	body := struct {
 		io.Reader
 		io.Seeker
 	}{progressReader{content, ctx}, content}
-	_, err := s.clients.current(ctx).PutObject(ctx, &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: body,
-		ContentMD5: new(base64.StdEncoding.EncodeToString(sum[:])), IfNoneMatch: new("*")})
+	request := &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: body, IfNoneMatch: new("*")}
+	if !s.isDirectoryBucket {
+		sum := md5.Sum(data)
+		request.ContentMD5 = new(base64.StdEncoding.EncodeToString(sum[:]))
+	}
+	_, err := s.clients.current(ctx).PutObject(ctx, request)
 	return s.translate(ctx, name, err)
 }
 
@@ -179,7 +201,11 @@ func (s *store) List(ctx context.Context, prefix string, each func(name string, 
 
 // ListPage implements backupstore.Pager. A page has at most 1,000 objects.
 func (s *store) ListPage(ctx context.Context, prefix, token string, each func(name string, size int64)) (next string, err error) {
-	request := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: new(s.prefix + prefix)}
+	listed := s.prefix + prefix
+	if s.isDirectoryBucket {
+		listed, _ = path.Split(listed)
+	}
+	request := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: &listed}
 	if token != "" {
 		request.ContinuationToken = &token
 	}
@@ -188,7 +214,9 @@ func (s *store) ListPage(ctx context.Context, prefix, token string, each func(na
 		return "", s.translate(ctx, "", err)
 	}
 	for _, o := range page.Contents {
-		each(strings.TrimPrefix(aws.ToString(o.Key), s.prefix), aws.ToInt64(o.Size))
+		if name := strings.TrimPrefix(aws.ToString(o.Key), s.prefix); strings.HasPrefix(name, prefix) {
+			each(name, aws.ToInt64(o.Size))
+		}
 	}
 	if !aws.ToBool(page.IsTruncated) {
 		return "", nil
