@@ -17,12 +17,13 @@ func Compile(document []byte) (*Schema, error) {
 		return nil, fmt.Errorf("the schema has %d bytes; the limit is %d", len(document), MaxSchemaBytes)
 	}
 	c := compiler{
-		out:      &Schema{declared: map[string]bool{}},
-		nodes:    map[int]*node{},
-		indexes:  map[int]map[string]int{},
-		named:    map[string]int{},
-		scopes:   map[int]scope{},
-		patterns: map[string]*pattern{},
+		out:       &Schema{declared: map[string]bool{}},
+		nodes:     map[int]*node{},
+		indexes:   map[int]map[string]int{},
+		named:     map[string]int{},
+		ambiguous: map[string]bool{},
+		scopes:    map[int]scope{},
+		patterns:  map[string]*pattern{},
 	}
 	if v := c.parse(bytes.Clone(document)); v != nil {
 		return nil, fmt.Errorf("%s: %s", v.Path, v.Detail)
@@ -37,6 +38,7 @@ func Compile(document []byte) (*Schema, error) {
 	}
 	finished := map[*node]bool{}
 	for _, r := range c.references {
+		c.refuseAmbiguity(r)
 		c.refuseLoops(r.from, finished)
 	}
 	if c.err != nil {
@@ -63,6 +65,7 @@ type compiler struct {
 	scopes      map[int]scope          // by token
 	indexes     map[int]map[string]int // the children of a token, by name or position
 	named       map[string]int         // the tokens of resources and anchors, by URI
+	ambiguous   map[string]bool        // the URIs that name schemas which differ
 	choices     []*choice
 	references  []*reference
 	patterns    map[string]*pattern
@@ -211,32 +214,32 @@ func resource(uri url.URL) string {
 	return uri.String()
 }
 
-// identifiers records the URIs that $id and $anchor give this schema, so that a $ref can find it. One URI may name two
-// schemas only if they are equal. It also compiles $defs, which check nothing themselves but may declare further URIs.
+// identifiers records the URIs that $id and $anchor give this schema, so that a $ref can find it. It also compiles $defs,
+// which check nothing themselves but may declare further URIs.
 func (b *builder) identifiers() {
-	name := func(at int, uri string) {
-		if other, taken := b.named[uri]; taken && other != b.node.at && b.err == nil {
-			// TypeBox repeats a type, with its $id, wherever it is used.
-			if !bytes.Equal(b.appendCanonical(nil, other), b.appendCanonical(nil, b.node.at)) {
-				b.refuse(at, "%s names two schemas", quote(string(b.text(at))))
-			}
+	// Generators repeat a fragment, with its $id, wherever it is used, and may refine a copy. That is harmless unless a
+	// $ref has to choose between copies that differ.
+	name := func(uri string) {
+		if other, taken := b.named[uri]; taken && other != b.node.at && !b.ambiguous[uri] && b.err == nil {
+			b.ambiguous[uri] = !bytes.Equal(b.appendCanonical(nil, other), b.appendCanonical(nil, b.node.at))
+			b.out.refinesIDs = b.out.refinesIDs || b.ambiguous[uri]
 		}
 		b.named[uri] = b.node.at
 	}
 	if at, ok := b.keyword("$id", kindString); ok {
 		if uri := b.uri(at); uri.Fragment == "" {
 			b.base = uri
-			name(at, resource(*uri))
+			name(resource(*uri))
 		} else if b.draft == draft7 && b.text(at)[0] == '#' {
 			// Draft 7 has no $anchor, and writes one as an $id of the form #name.
-			name(at, resource(*uri)+"#"+uri.Fragment)
+			name(resource(*uri) + "#" + uri.Fragment)
 		} else {
 			b.refuse(at, "$id must have no fragment; use $anchor")
 		}
 	}
 	for _, keyword := range []string{"$anchor", "$dynamicAnchor"} {
 		if at, ok := b.keyword(keyword, kindString); ok {
-			name(at, resource(*b.base)+"#"+string(b.text(at)))
+			name(resource(*b.base) + "#" + string(b.text(at)))
 		}
 	}
 	b.schemasByName("$defs")
@@ -291,6 +294,15 @@ func (c *compiler) resolve(r *reference) {
 	_, hasID := c.index(r.from.at)["$id"]
 	if c.scopes[r.from.at].draft == draft7 && (len(r.from.checks) > 1 || hasID && r.from.at != 0) {
 		c.refuse(r.at, "draft 7 ignores the keywords beside $ref; move $ref into allOf")
+	}
+}
+
+// refuseAmbiguity refuses a $ref whose resource or anchor is declared by schemas that differ. It runs after all references
+// are resolved, because compiling a target can declare further URIs.
+func (c *compiler) refuseAmbiguity(r *reference) {
+	uri := resource(*r.uri)
+	if c.ambiguous[uri] || c.ambiguous[uri+"#"+r.uri.Fragment] {
+		c.refuse(r.at, "$ref %s names two schemas that differ; give each its own $id or $anchor", quote(string(c.text(r.at))))
 	}
 }
 

@@ -50,7 +50,11 @@ type Schema struct {
 	alternatives int             // that may have to be tried in turn
 	declared     map[string]bool // the names in properties
 	ignored      []ignored
+	refinesIDs   bool
 }
+
+// RefinesIDs reports whether subschemas that differ have the same $id or $anchor.
+func (s *Schema) RefinesIDs() bool { return s.refinesIDs }
 
 // Memory estimates the bytes that validating a value of some size needs at
 // most. Its tokens take up to 6 for each byte, and so does the memo or

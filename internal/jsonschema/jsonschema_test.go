@@ -64,6 +64,8 @@ var verdicts = []struct{ schema, value, want string }{ // want is the path and t
 	{`{"dependencies":{"a":["b"]}}`, `{"a":1}`, `$ dependencies`},
 	{`{"dependencies":{"a":["b"],"b":{"maxProperties":1}}}`, `{"a":1,"b":1}`, `$ maxProperties`},
 	{`{"dependencies":{"a":["b"],"b":false}}`, `{"c":1}`, ``},
+	{`{"properties":{"a":{"$id":"/page","required":["id"]},"b":{"$id":"/page"}}}`, `{"a":{"id":1},"b":{}}`, ``},
+	{`{"properties":{"a":{"$id":"/page","required":["id"]},"b":{"$id":"/page"}}}`, `{"a":{}}`, `$.a required`},
 	{`{"items":[true],"additionalItems":false}`, `[1,2]`, `$[1] additionalItems`},
 	{`{"anyOf":[{"enum":[1,2]},{"type":"null"}]}`, `3`, `$ enum`},
 	{`{"$ref":"#/$defs/0",` + chain(maxNesting, `NEXT`) + `}`, `1`, `$ limit`},
@@ -83,13 +85,14 @@ func TestSchemaRefusals(t *testing.T) {
 	const draft7 = `{"$schema":"http://json-schema.org/draft-07/schema#",`
 	const draft2020 = `{"$schema":"https://json-schema.org/draft/2020-12/schema",`
 	for schema, want := range map[string]string{
-		`{"items":{"$ref":"other.json"}}`:                     `$.items.$ref: $ref "other.json" is remote`,
-		`{"$ref":"#/missing"}`:                                "refers to nothing",
-		`{"$dynamicRef":"#a"}`:                                "$dynamicRef is not supported",
-		draft2020 + `"dependencies":{}}`:                      "use dependentRequired",
-		`{"dependencies":{"a":{"$ref":"#"}}}`:                 "leads back",
-		`{"items":[true],"prefixItems":[true]}`:               "use prefixItems",
-		`{"allOf":[{"$id":"a"},{"$id":"a","minimum":1}]}`:     "names two schemas",
+		`{"items":{"$ref":"other.json"}}`:       `$.items.$ref: $ref "other.json" is remote`,
+		`{"$ref":"#/missing"}`:                  "refers to nothing",
+		`{"$dynamicRef":"#a"}`:                  "$dynamicRef is not supported",
+		draft2020 + `"dependencies":{}}`:        "use dependentRequired",
+		`{"dependencies":{"a":{"$ref":"#"}}}`:   "leads back",
+		`{"items":[true],"prefixItems":[true]}`: "use prefixItems",
+		`{"allOf":[{"$id":"a"},{"$id":"a","minimum":1},{"$id":"a","minimum":1},{"$ref":"a"}]}`: "names two schemas",
+		`{"allOf":[{"$anchor":"a"},{"$anchor":"a","minimum":1},{"$ref":"#a"}]}`:                "names two schemas",
 		`{"anyOf":[{"$ref":"#"}]}`:                            "leads back",
 		draft2020 + `"items":[true]}`:                         "use prefixItems",
 		`{"exclusiveMinimum":true}`:                           "must be of type number",
@@ -113,7 +116,8 @@ func TestSchemaRefusals(t *testing.T) {
 }
 
 func TestSchemaAcceptsTheFormsOfCommonGenerators(t *testing.T) {
-	for _, schema := range []string{`{"dependencies":{}}`, `{"items":[true]}`, `{"prefixItems":[]}`, `{"allOf":[{"$id":"a"},{"$id":"a"}]}`} {
+	for _, schema := range []string{`{"dependencies":{}}`, `{"items":[true]}`, `{"prefixItems":[]}`, `{"allOf":[{"$id":"a"},{"$id":"a"},{"$ref":"a"}]}`,
+		`{"allOf":[{"$id":"a"},{"$id":"a","minimum":1}]}`} {
 		assert.NotNil(t, mustCompile(t, schema), schema)
 	}
 }
