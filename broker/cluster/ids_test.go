@@ -108,3 +108,38 @@ func TestPartitionThatDoesNotAnswerBlocksNewPartitions(t *testing.T) {
 		require.Len(t, info.Partitions, 2)
 	})
 }
+
+func TestLeaderStoresNoIDUntilItHasLearnedTheNumberOfPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicReplicas(1))
+		require.NoError(t, err)
+		c.Settle()
+		lone := c.Leader("t", 0)
+		p, err := lone.Client().NewProducer(client.DeliveryTimeout(10 * time.Second))
+		require.NoError(t, err)
+		send := func(id string) error {
+			_, err := p.Send(t.Context(), client.Message{Topic: "t", ID: id, Value: []byte("1")})
+			return err
+		}
+		withoutMetadata := func(f func()) {
+			others := c.Others(lone)
+			for _, n := range others {
+				n.Kill()
+			}
+			f()
+			for _, n := range others {
+				n.Start()
+			}
+			c.Settle()
+		}
+		require.NoError(t, send(""))
+		withoutMetadata(func() {
+			require.NoError(t, send(""))
+			require.ErrorContains(t, send("a"), "whether the topic has gained partitions")
+		})
+		require.NoError(t, send("a"))
+		withoutMetadata(func() { require.NoError(t, send("b")) })
+		_ = p.Close(t.Context()) // it repeats the error of Send
+	})
+}

@@ -111,8 +111,11 @@ func (p *Core) searchElsewhere(r *ids.Run) error {
 // catchUpPatience bounds the wait for the cluster's metadata before a publish with IDs.
 const catchUpPatience = time.Second
 
+var errPartitionsUnknown = &protocol.Error{Code: protocol.NoQuorum, Hint: "nothing was stored; send it again",
+	Detail: "the partition's leader cannot learn whether the topic has gained partitions, which may have these IDs"}
+
 // learnOfGrowth brings this node's metadata up to date if the producer of a run, or an earlier leader of the partition,
-// may have known of more partitions.
+// may have known of more partitions. If that fails, the run is refused, because one of those may have stored it already.
 func (p *Core) learnOfGrowth(r *ids.Run) error {
 	producerKnowsMore := int(r.MostPartitions()) > p.topic.Settings().Partitions
 	firstOfTerm := r.Routed() && !p.sharedIDs.CaughtUp.Load()
@@ -121,15 +124,11 @@ func (p *Core) learnOfGrowth(r *ids.Run) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), catchUpPatience)
 	defer cancel()
-	tried, err := p.topic.CatchUp(ctx)
-	if tried {
-		p.sharedIDs.CaughtUp.Store(true)
+	if _, err := p.topic.CatchUp(ctx); err != nil {
+		return errPartitionsUnknown
 	}
-	if err != nil && producerKnowsMore {
-		return &protocol.Error{Code: protocol.NoQuorum, Detail: "the partition's leader has not yet learned of the topic's new partitions",
-			Hint: "nothing was stored; send it again"}
-	}
-	return nil // partitions accept messages while the metadata has no quorum
+	p.sharedIDs.CaughtUp.Store(true)
+	return nil
 }
 
 // AnswerIDs answers a partition that is about to store messages with IDs, which is this one if isAsker. Unless the

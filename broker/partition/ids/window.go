@@ -38,7 +38,7 @@ type Shared struct {
 	// ConfirmedGrowth is the topic's GrownAt once the leadership was confirmed after Settled. The table then has every ID
 	// that another partition can ask for.
 	ConfirmedGrowth atomic.Int64
-	// CaughtUp is set once this leader has tried to learn how many partitions the topic has.
+	// CaughtUp is set once this leader has learned how many partitions the topic has.
 	CaughtUp atomic.Bool
 }
 
