@@ -212,7 +212,7 @@ func TestRowThatCannotBeConvertedIsSetAside(t *testing.T) {
 		f.addLine("sales", `{"key":"good","value":"2é"}`)
 
 		f.relay(defaults)
-		f.awaitRows("sales", 1, 5-len(want))
+		f.awaitRows("sales", 1, int64(5-len(want)))
 		require.Equal(t, want, f.values("sales"), encoding)
 	}
 }
