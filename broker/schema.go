@@ -19,7 +19,10 @@ import (
 // PutSchema adds a version to the topic's schema, unless the schema already has that document in that mode. It returns
 // the version in either case.
 func (b *Broker) PutSchema(ctx context.Context, topic string, m *schemawire.Put) (reply schemawire.PutReply, err error) {
-	document, _, err := schemawire.Compile([]byte(m.Document))
+	document, compiled, err := schemawire.Compile([]byte(m.Document))
+	if err == nil && compiled.RefinesIDs() {
+		err = b.RequireLevel(meta.LevelRefinedSchemaIDs)
+	}
 	if err != nil {
 		return reply, err
 	}

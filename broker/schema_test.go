@@ -39,3 +39,16 @@ func TestSchemaThatIsDeletedBeforeTheReplyIsNotRefused(t *testing.T) {
 	_, err := b.PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
 	require.ErrorIs(t, err, protocol.UnknownOutcome)
 }
+
+func TestSchemaThatTheLastReleaseCannotCompileWaitsForTheUpgrade(t *testing.T) {
+	for hold, accepted := range map[string]bool{"0.10.0": false, "": true} {
+		o := options(vfs.NewMem())
+		o.UpgradeHold = hold
+		b := open(t, o)
+		obtain(t, b, "t")
+		_, err := b.PutSchema(t.Context(), "t", &schemawire.Put{Document: `{"allOf":[{"$id":"a"},{"$id":"a"}]}`})
+		require.NoError(t, err)
+		_, err = b.PutSchema(t.Context(), "t", &schemawire.Put{Document: `{"allOf":[{"$id":"a"},{"$id":"a","minimum":1}]}`})
+		require.Equal(t, accepted, err == nil, "hold %q: %v", hold, err)
+	}
+}

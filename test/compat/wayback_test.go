@@ -5,6 +5,7 @@ package compat
 import (
 	"cmp"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,7 +24,9 @@ import (
 
 // gatedCommands store what the newest release cannot read, so they must be refused until the upgrade is complete. They
 // may use the topic held, which has a message and the queue workers.
-var gatedCommands = []string{}
+var gatedCommands = []string{
+	"schema set typed refined.json",
+}
 
 // ungatedCommands must work during a hold, and store only what the release can read.
 var ungatedCommands = []string{
@@ -51,9 +54,11 @@ var heldJobs = []string{
 	"jobs cancel editors edits --id delayed",
 }
 
-// prepareGated creates the topic held with a queue, and the backup held.tar.
+// prepareGated creates the topic held with a queue, the topic typed and a schema for it, and the backup held.tar.
 func (n *nodeProcess) prepareGated(t *testing.T, binary, backup string) {
-	for _, line := range []string{"produce held value", "subs create held workers", backup + "held.tar"} {
+	const refined = `{"allOf":[{"$id":"a"},{"$id":"a","minimum":1}]}`
+	require.NoError(t, os.WriteFile(filepath.Join(n.dir, "refined.json"), []byte(refined), 0o600))
+	for _, line := range []string{"topics create typed", "produce held value", "subs create held workers", backup + "held.tar"} {
 		n.command(t, binary, line, true)
 	}
 }

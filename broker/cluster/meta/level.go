@@ -38,3 +38,7 @@ func HoldAt(level Level) string {
 	}
 	return releases.At(max(level, BaseLevel)).Version
 }
+
+// LevelRefinedSchemaIDs allows a schema in which different parts have the same $id. Release 0.10.0 cannot compile it, and
+// would refuse every message of its topic.
+const LevelRefinedSchemaIDs Level = 10
