@@ -18,11 +18,13 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // The timeout and polling interval of the tests.
@@ -268,6 +270,7 @@ func TestATopicIsRestoredIntoADataDirectoryUnderAnotherName(t *testing.T) {
 	b.Stop()
 	require.Contains(t, run(t.Context(), nil, "restore", file, b.Dir(), "--topic", "a").stderr, `topic "a" already exists`)
 	require.Equal(t, 1, must(t, "restore", file, b.Dir(), "--topic", "a", "--as", "a.old").Topics)
+	require.Equal(t, "a", storedTopic(t, b.Dir(), "a.old").Origins, "the rules for a still cover the messages")
 	verified(t, b.Dir())
 	r := brokertest.Start(t, brokertest.Options{Dir: b.Dir()})
 	rc := open(t, r.Addr())
@@ -337,4 +340,22 @@ func TestBackupAndRestoreThroughPipes(t *testing.T) {
 	require.Equal(t, cli.ExitOK, restored.code, restored.stderr)
 	require.Contains(t, restored.stdout, "a: 1 partition, 2 records")
 	verified(t, dir)
+}
+
+// storedTopic reads a topic's file in a data directory.
+func storedTopic(t *testing.T, dir, name string) catalog.Topic {
+	disk, err := vfs.OS(dir)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, disk.Close()) }()
+	entries, err := disk.ReadDir(catalog.Root)
+	require.NoError(t, err)
+	for _, e := range entries {
+		if found, id, ok := catalog.Split(e.Name); ok && found == name {
+			topic, err := catalog.Read(disk, catalog.Dir(name, id), name, id)
+			require.NoError(t, err)
+			return topic
+		}
+	}
+	require.FailNow(t, "there is no topic "+name)
+	return catalog.Topic{}
 }

@@ -13,6 +13,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -357,12 +358,27 @@ func (r *restorer) topic(t *restored) (err error) {
 	}
 	r.lengthen(t, protocol.SettingRetention, &t.known.Settings.Retention)
 	r.lengthen(t, protocol.SettingTTL, &t.known.Settings.TTL)
+	if t.name != t.was.Topic {
+		t.known.Origins = withOrigin(t.known.Origins, t.was.Topic)
+	}
 	t.known.Name, t.known.ID = t.name, t.id
 	if err := t.known.Save(stage, t.dir); err != nil {
 		return err
 	}
 	// Save has kept the former settings in a .prev file, which does not belong in the restored directory.
 	return stage.Remove(path.Join(t.dir, catalog.File) + ".prev")
+}
+
+// withOrigin adds a copy's former name to its origins, so that the access rules for that name still cover its messages.
+func withOrigin(origins, former string) string {
+	const anyTopic = "*"
+	list := strings.Fields(origins)
+	if slices.Contains(list, anyTopic) || slices.Contains(list, former) {
+		return origins
+	}
+	list = append(list, former)
+	slices.Sort(list)
+	return strings.Join(list, " ")
 }
 
 // lengthen raises a topic's limit to its value in Lifetimes. That value is for all topics, and lowering a longer limit
