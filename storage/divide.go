@@ -23,7 +23,8 @@ const (
 
 // Divide makes offset the start of a segment, or as near to it as whole frames allow, so that Trim and Retain can remove
 // the messages before it. It works on a full disk. It changes nothing if the segment that holds offset is damaged, or has
-// no whole frame of messages before it. Of the options, it uses Rate and Wait.
+// no whole frame of messages before it. If a segment's messages end at offset, it separates the control records that
+// follow them. Of the options, it uses Rate and Wait.
 //
 // Durability: that of Compact. Errors: ErrBusy also while the segment is not sealed, a follower needs it, or a reader
 // keeps it from being divided on a full disk; those of Compact. The next compaction may merge the pieces again.
@@ -37,7 +38,7 @@ func (l *Log) Divide(ctx context.Context, offset uint64, o CompactOptions) (chan
 	if err := c.selectSegments(); err != nil {
 		return false, err
 	}
-	i := slices.IndexFunc(c.list, func(s input) bool { return s.base < offset && offset < s.end.Offset })
+	i := slices.IndexFunc(c.list, func(s input) bool { return s.base < offset && offset <= s.end.Offset })
 	if i < 0 {
 		if l.Start() < offset && segmentForOffset(l.segments(), offset).base < offset {
 			return false, fmt.Errorf("%w: the segment of offset %d is still being written or replicated", ErrBusy, offset)
@@ -150,6 +151,9 @@ func (c *compaction) planDivision(ctx context.Context, s input, offset uint64, p
 	})
 	if err != nil {
 		return nil, err
+	}
+	if previous.isOlder { // the segment ends with the last of those messages
+		cut = list[0]
 	}
 	here.End, here.before = s.end.End, s.end.lastTS
 	list = append(list, here)

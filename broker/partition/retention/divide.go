@@ -74,8 +74,12 @@ func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b boun
 	division := &limitDivision{offset: max(bySize, byAge), lowered: lowered, appliesAge: appliesAge}
 	done := true
 	if division.offset != 0 {
-		r.forLimits.Store(division)                         // before the compactor can finish it
-		done, err = r.divideAt(ctx, division.offset, false) // false = a large segment is left to the compactor
+		r.forLimits.Store(division) // before the compactor can finish it
+		divide := r.divideAt
+		if r.segmentBefore(division.offset).End.Offset == division.offset {
+			divide = r.divideSegment // only control records follow, which BytesBefore does not count
+		}
+		done, err = divide(ctx, division.offset, false) // false = a large segment is left to the compactor
 	}
 	if done {
 		r.noteApplied(division)
@@ -156,6 +160,10 @@ func (r *Service) endOfAged(segments []storage.SegmentUsage, age, usualAge time.
 		return 0, nil
 	}
 	offset, err := log.SeekTime(now - int64(age))
+	// All messages of the segment are too old, and later control records, such as a commit, make it look young.
+	if s := segments[i]; s.Base < offset && offset == s.End.Offset {
+		return offset, err
+	}
 	return insideOf(segments[i], offset), err
 }
 
@@ -171,23 +179,29 @@ func insideOf(s storage.SegmentUsage, offset uint64) uint64 {
 // false if the caller must ask again later, because a follower lags or the work was left to the compactor. With now,
 // even a large segment is divided at once. r.turn is held.
 func (r *Service) divideAt(ctx context.Context, offset uint64, now bool) (done bool, err error) {
-	log := r.partLog.Storage
-	before, err := log.BytesBefore(offset)
-	// There is nothing to do if a segment already begins at offset, or if this one could not be divided before.
-	if err != nil || before == 0 || r.indivisible.Load() == r.segmentOf(offset).End.Index {
+	before, err := r.partLog.Storage.BytesBefore(offset)
+	if err != nil || before == 0 { // a segment already begins at offset
 		return err == nil, err
 	}
-	if r.segmentOf(offset).Last { // only a sealed segment can be divided
+	return r.divideSegment(ctx, offset, now)
+}
+
+// divideSegment is divideAt for a segment that is known to have frames on both sides of offset.
+func (r *Service) divideSegment(ctx context.Context, offset uint64, now bool) (done bool, err error) {
+	if r.indivisible.Load() == r.segmentBefore(offset).End.Index { // an earlier attempt has failed
+		return true, nil
+	}
+	if r.segmentBefore(offset).Last { // only a sealed segment can be divided
 		if err := r.partLog.Seal(); err != nil {
 			return false, err
 		}
 	}
-	if size, _ := log.SizeAround(offset); size > quickDivision && !now {
+	if size, _ := r.partLog.Storage.SizeAround(offset - 1); size > quickDivision && !now {
 		r.requestDivision(offset)
 		return false, nil
 	}
 	// A follower that lacks a part of the segment would need a snapshot after it is rewritten.
-	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentOf(offset).End.Index {
+	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentBefore(offset).End.Index {
 		return false, err
 	}
 	defer r.host.HoldCompaction()()
@@ -223,11 +237,14 @@ func (r *Service) segmentOf(offset uint64) (segment storage.SegmentUsage) {
 	return segment
 }
 
+// segmentBefore returns the segment that a division at offset splits, which is the one with the message before offset.
+func (r *Service) segmentBefore(offset uint64) storage.SegmentUsage { return r.segmentOf(offset - 1) }
+
 // divide splits the segment that holds offset so that a new one begins there, reading at most rate bytes a second (0 =
 // no limit). If the segment cannot be split, as when it is damaged, it is remembered, so that later rounds do not try
 // again.
 func (r *Service) divide(ctx context.Context, offset uint64, rate int64) (changed bool, err error) {
-	segment := r.segmentOf(offset)
+	segment := r.segmentBefore(offset)
 	changed, err = r.partLog.Storage.Divide(ctx, offset, storage.CompactOptions{Rate: rate, Wait: concurrent.Sleep})
 	if err == nil && !changed {
 		r.indivisible.Store(segment.End.Index)
@@ -254,7 +271,7 @@ func (r *Service) awaitsCompactor() bool {
 func (r *Service) RunDivision(ctx context.Context) (report storage.CompactReport, err error) {
 	offset := r.division.Load()
 	defer r.division.CompareAndSwap(offset, 0)
-	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentOf(offset).End.Index {
+	if err := r.awaitFollowers(ctx); err != nil || r.FollowersPin() <= r.segmentBefore(offset).End.Index {
 		return report, err
 	}
 	changed, err := r.divide(ctx, offset, r.CompactRate())
