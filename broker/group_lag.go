@@ -65,7 +65,7 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 		for group, sum := range totals {
 			// Without a commit in this partition, or with one that retention has passed, the lag counts from the log's
 			// start.
-			from := p.PartLog().Start()
+			from := p.PartLog().StreamStart()
 			if committed, ok := p.Groups().Committed(group); ok {
 				from = max(from, committed)
 			}

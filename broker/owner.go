@@ -87,7 +87,7 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 		if err != nil {
 			return nil, err
 		}
-		after, err := p.Reader().Stretch(false).Resolve(it.Position)
+		after, err := p.Reader().Stream().Resolve(it.Position)
 		if err != nil {
 			return nil, err
 		}

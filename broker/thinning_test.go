@@ -120,17 +120,9 @@ func TestThinningKeepsAJobThatHasJustEnded(t *testing.T) {
 func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, k *snoozedAmongFinished){
 		"another queue": func(t *testing.T, k *snoozedAmongFinished) { consume(t, k.p, group("idle"), 2) },
-		"a group": func(t *testing.T, k *snoozedAmongFinished) {
-			answers := newAnswers()
-			start(k.p, answers, 0, "readers", 0, 3)
-			answers.wait(t, 1)
-		},
-		"the interest policy": func(t *testing.T, k *snoozedAmongFinished) {
+		"a queue without retain under the interest policy": func(t *testing.T, k *snoozedAmongFinished) {
+			consume(t, k.p, group("idle", uint64(protocol.SettingRetain), 0), 2)
 			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}})
-			require.NoError(t, err)
-		},
-		"an archive": func(t *testing.T, k *snoozedAmongFinished) {
-			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingArchive, Value: 1}})
 			require.NoError(t, err)
 		},
 	} {
@@ -141,6 +133,52 @@ func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 			require.Equal(t, 90, k.finishedJobs(t), name)
 		})
 	}
+}
+
+func TestNothingButANeedStopsAThinning(t *testing.T) {
+	setting := func(id protocol.SettingID, value uint64) func(*testing.T, *snoozedAmongFinished) {
+		return func(t *testing.T, k *snoozedAmongFinished) {
+			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: id, Value: value}})
+			require.NoError(t, err)
+		}
+	}
+	for name, prepare := range map[string]func(t *testing.T, k *snoozedAmongFinished){
+		"an idle group": func(t *testing.T, k *snoozedAmongFinished) {
+			answers := newAnswers()
+			start(k.p, answers, 0, "readers", 0, 3)
+			answers.wait(t, 1)
+		},
+		"an idle queue without retain": func(t *testing.T, k *snoozedAmongFinished) {
+			consume(t, k.p, group("idle", uint64(protocol.SettingRetain), 0), 2)
+		},
+		"the interest policy": setting(protocol.SettingRetentionPolicy, uint64(protocol.RetainInterest)),
+		"an archive":          setting(protocol.SettingArchive, 1),
+		"compaction":          setting(protocol.SettingCleanup, uint64(protocol.CleanupCompact|protocol.CleanupDelete)),
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newSnoozedAmongFinished(t)
+			prepare(t, k)
+			k.age(t)
+			require.Equal(t, []string{"snoozed"}, contents(t, k.p), name)
+			require.Equal(t, k.p.PartLog().Visible().Offset, k.p.PartLog().StreamStart(), name)
+		})
+	}
+}
+
+func TestAFinishedJobKeepsOnlyItselfForItsStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t)
+		w, _ := consume(t, k.p, group("g"), 2)
+		k.clock.ns.Add(20*day + second)
+		k.b.Tick()
+		for _, g := range leaseAll(t, w) {
+			settle(t, w, protocol.SettleAck, g, 0)
+		}
+		tend(k.b)
+		time.Sleep(time.Minute) // the compactor runs
+		require.Contains(t, contents(t, k.p), "snoozed")
+		require.Zero(t, k.finishedJobs(t))
+	})
 }
 
 func (k *snoozedAmongFinished) finishedJobs(t *testing.T) int {

@@ -52,8 +52,8 @@ func newGroupConfig(name string, topics []string, opts []GroupOption) (group.Con
 }
 
 // InitialPosition sets where the group starts in partitions without a commit. The default is
-// protocol.Start; any other position is committed as soon as it is resolved, so that later messages are
-// not skipped. Partitions that are added later, and topics that are created again while the group has
+// protocol.Start. The position is committed as soon as it is resolved, so that no later message is missed
+// without notice. Partitions that are added later, and topics that are created again while the group has
 // members, are always read from their start.
 //
 // [From] sets the start of a read, and [BeginAt] that of a new queue.

@@ -56,7 +56,7 @@ type PartitionInfo struct {
 	Durable  uint64 // durable end
 	Bytes    uint64 // of retained log
 	Segments uint32
-	Newest   uint64 `wire:"means=time"` // append time of the newest frame, ns since 1970; 0 = empty
+	Newest   uint64 `wire:"means=time"` // append time of the last message, ns since 1970; 0 = empty
 }
 
 // AppendTo appends the message to dst. It leaves out the last holds if they do not fit a control frame.

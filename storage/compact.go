@@ -37,6 +37,8 @@ type CompactOptions struct {
 	// Needed, if set, replaces compaction by key and requires Spent. The segments that end before Pin keep only the records
 	// for whose offsets [base, end) it is true, and lose their spent control records at once.
 	Needed func(base, end uint64) bool
+	// Expires says that the messages which are not Needed are past their retention; see Log.Thinned.
+	Expires bool
 	// Prune replaces Needed, and keeps every message. The earlier versions of the segments are therefore not archived.
 	Prune bool
 	// IsLink, if set, reports whether a control record leads from one job to another; see Removed.Links.

@@ -21,6 +21,19 @@ func (l *Log) RemovedFrom(index uint64) Removed {
 	return removedIn(rewritten[max(0, startingAfter(rewritten, index)-1):])
 }
 
+// Thinned returns the offset before which a rewrite with CompactOptions.Expires has left gaps, or 0. It rises in the same
+// step in which the gaps appear, so a reader that asks after its read cannot miss them. It does no I/O.
+func (l *Log) Thinned() uint64 { return l.files.Load().thinned }
+
+func thinnedEnd(list []*segment) (offset uint64) {
+	for _, s := range list {
+		if end := s.sealed.Load(); end != nil {
+			offset = max(offset, min(s.removed.Thinned, end.Offset)) // a repair may have shortened the segment
+		}
+	}
+	return offset
+}
+
 // Removed returns the record of the segment.
 func (h HistorySegment) Removed() Removed { return h.seg.removed }
 

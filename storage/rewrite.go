@@ -47,7 +47,7 @@ func (c *compaction) filterInPieces(ctx context.Context, s input, filter frameFi
 	if err != nil {
 		return err
 	}
-	if !changed { // the preview has found nothing to remove
+	if !changed && !c.hasUnmarkedGaps(s) { // the preview has found nothing to remove
 		filter.end(s, false)
 		return nil
 	}
@@ -104,6 +104,9 @@ func (c *compaction) rewrite(ctx context.Context, s input, filter frameFilter, a
 		return err
 	}
 	removals := removalCount{Removed: Removed{Messages: !c.o.Prune}}
+	if c.o.Expires && s.hasMessages() {
+		removals.Thinned = s.end.Offset
+	}
 	filter.begin(s)
 	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		part, changed := filter.part(f)
@@ -122,7 +125,7 @@ func (c *compaction) rewrite(ctx context.Context, s input, filter frameFilter, a
 		return true, out.add(part)
 	})
 	// The frames were all kept whole, because none of the changed ones fitted the allowed growth.
-	if keptAll := removals.Last == 0; keptAll && err == nil {
+	if keptAll := removals.Last == 0; keptAll && err == nil && !c.hasUnmarkedGaps(s) {
 		filter.end(s, false)
 		return out.discard()
 	}
@@ -133,7 +136,7 @@ func (c *compaction) rewrite(ctx context.Context, s input, filter frameFilter, a
 	waiting, tombstones := filter.end(s, true)
 	out.seg.tombstones = waiting
 	out.seg.removed = s.removed.Union(removals.Removed)
-	out.seg.removals = s.removals + removals.records + removals.frames + removals.controls
+	out.seg.removals = s.removals + max(1, removals.records+removals.frames+removals.controls) // each version has its own count
 	if err := c.view.replace([]*segment{s.segment}, []*segment{out.seg}, !c.o.Prune); err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// Cursor is a reader's position in a log. The zero value is invalid; use Seek.
+// Cursor is a reader's position in a log. Use Seek or CursorAt to get one.
 type Cursor struct {
 	Offset uint64 // base offset of the frame at which the next section begins
 
@@ -21,6 +21,10 @@ type Cursor struct {
 	history bool // reads the archive, too
 	gaps    bool // the previous segment has gaps, possibly at its end
 }
+
+// CursorAt returns a cursor that Next looks up when it first reads. Until then its Offset is exact, whereas Seek moves to
+// the start of a frame, and over a gap.
+func CursorAt(offset uint64) Cursor { return Cursor{Offset: offset} }
 
 // Section is a range of complete frames in one file.
 //

@@ -29,6 +29,12 @@ func (c *compaction) thin(ctx context.Context) error {
 	return nil
 }
 
+// hasUnmarkedGaps reports whether a thinning must rewrite s only to set Removed.Thinned. Release 0.10.0 does not store that,
+// and followers adopt it only with a new version of the segment.
+func (c *compaction) hasUnmarkedGaps(s input) bool {
+	return c.o.Expires && s.hasMessages() && !s.hasAllMessages() && s.removed.Thinned == 0
+}
+
 // neededFilter is the frameFilter of thinning and pruning. It keeps what the caller's functions need.
 type neededFilter struct {
 	*compaction

@@ -53,6 +53,29 @@ func TestThinningKeepsWhatIsNeededAndTheEndOfEachSegment(t *testing.T) {
 	require.EqualValues(t, 5+3+1, l.segments()[0].removals)
 }
 
+func TestAThinningRecordsHowFarItHasLeftGaps(t *testing.T) {
+	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
+	for range 2 {
+		appendRun(t, l, runOf(t, 3, 3, 100, 1))
+		require.NoError(t, l.Seal())
+	}
+	options := needing(4)
+	options.Pin = 4
+	compact(t, l, options)
+	require.Zero(t, l.Thinned(), "release 0.10.0 leaves a log like this")
+	before := l.segments()[0].removals
+
+	options.Expires = true
+	require.Equal(t, 1, compact(t, l, options).Rewritten)
+	require.EqualValues(t, 9, l.Thinned())
+	require.Greater(t, l.segments()[0].removals, before, "or followers would not copy it")
+	require.Zero(t, compact(t, l, options).Rewritten)
+
+	options.Pin, options.Merge = 0, true
+	require.NotZero(t, compact(t, l, options).Merged)
+	require.EqualValues(t, 18, l.Thinned())
+}
+
 func TestThinningCannotSplitABatchWithAnApplicationsCodec(t *testing.T) {
 	_, l, _ := testLog(t, vfs.NewMem(), newClock(), LogOptions{})
 	for range 3 {

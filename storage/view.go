@@ -23,10 +23,11 @@ type fileSet struct {
 	archived   []*segment
 	history    []*segment // both lists as one; see History
 	first      uint64     // see Replica.First
+	thinned    uint64     // see Log.Thinned
 }
 
 func newFileSet(generation uint64, segments, archived []*segment) *fileSet {
-	return &fileSet{generation, segments, archived, historyOf(segments, archived), firstComplete(segments)}
+	return &fileSet{generation, segments, archived, historyOf(segments, archived), firstComplete(segments), thinnedEnd(segments)}
 }
 
 // firstComplete returns the index from which the segments have every frame: the one after the last compacted segment,

@@ -27,7 +27,7 @@ func TestAThinnedPartitionStopsWritingWhileItIsIdle(t *testing.T) {
 					return d.Ack(s.Context())
 				})
 				testenv.Sleep(10 * retention)
-				require.Equal(s, []string{"0"}, s.values("t"))
+				require.Equal(s, []string{"0"}, s.storedValues())
 
 				before := s.servedPartition().Log().Written()
 				testenv.Sleep(4 * retention)

@@ -115,10 +115,10 @@ func TestThinnedTransactionsKeepTheirOutcomesWithoutCheckpoints(t *testing.T) {
 		s.alter(protocol.SettingRetention, 60_000)
 		testenv.Sleep(3 * time.Minute)
 		require.EqualValues(s, 1, s.servedPartition().Log().Start(), "the first message is thinned, and its segment stays")
-		require.Equal(s, []string{"unsettled"}, s.values("t"))
+		require.Equal(s, []string{"unsettled"}, s.storedValues())
 
 		s.loseCheckpoints()
-		require.Equal(s, []string{"unsettled"}, s.values("t"))
+		require.Equal(s, []string{"unsettled"}, s.storedValues())
 	})
 }
 

@@ -39,7 +39,7 @@ func (g progress) advanced(p *broker.Partition, group string, at int64) progress
 	state, passed := p.Groups().Progress(group)
 	g.passed = passed
 	g.now.at, g.now.end = at, p.PartLog().Visible().Offset
-	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, p.PartLog().Start()
+	g.seen, g.owned, g.committed, g.next = true, state.Owner.Member != 0, state.Committed, p.PartLog().StreamStart()
 	if g.committed != offset.None {
 		g.next = max(g.next, g.committed)
 	}

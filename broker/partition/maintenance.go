@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,6 +21,7 @@ func (p *Core) Maintain(ctx context.Context) error {
 	if state, _ := log.State(); state != protocol.PartitionOK {
 		return nil
 	}
+	p.partLog.NoteLastMessage(logread.AppendedAt) // before retention removes it
 	p.applyReplicaAck()
 	p.shrink()
 	p.resumeQueues()

@@ -63,6 +63,9 @@ func (c *conn) deliver(s *subscription) error {
 		s.endWith(err)
 		return nil
 	}
+	if s.isThinned(s.cursor.Offset) {
+		return c.deliverRemnant(s)
+	}
 	limit := credit
 	if credit >= index.BlockBytes && !s.oneShot {
 		// A section ends at an index entry. Ending at the one before the credit would leave a remainder, which takes
@@ -72,14 +75,13 @@ func (c *conn) deliver(s *subscription) error {
 	limit = min(limit, protocol.MaxDeliver, s.maxFrame)
 	// Read the next section of the log. seen is taken first, so that messages that arrive meanwhile are not missed.
 	seen, start, before := s.readable(), s.cursor, s.cursor.Offset
-	section, err := s.nextSection(&s.cursor, s.stop, limit)
-	// A section exceeds the limit only if it is a single frame, which is then too large for this client.
-	if size := s.view.size(&section); err == nil && size > s.maxFrame {
-		section.Release()
-		err = &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(before, 10), Actual: uint64(size),
-			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: before, To: s.cursor.Offset}
+	section, err := s.nextUnthinned(limit)
+	// A section exceeds the limit only if it is a single frame, which may be too large for this client.
+	if err == nil {
+		err = s.checkFrameSize(s.view.size(&section), before, s.cursor.Offset)
 	}
 	if err != nil {
+		section.Release()
 		if errors.Is(err, reading.ErrAborted) {
 			return c.sendAborted(s)
 		}
@@ -113,6 +115,15 @@ func (c *conn) deliver(s *subscription) error {
 		}
 	}
 	return c.sendRun(s, &section, before, done || s.oneShot)
+}
+
+// checkFrameSize refuses a frame with the offsets [from, to) whose size exceeds what the client accepts.
+func (s *subscription) checkFrameSize(size int64, from, to uint64) error {
+	if size <= s.maxFrame {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(from, 10), Actual: uint64(size),
+		Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: from, To: to}
 }
 
 // requeue puts s at the end of the list of subscriptions that may have something to deliver. The writer sends one run

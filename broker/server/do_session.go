@@ -176,7 +176,7 @@ func (c *conn) openReply(handle uint32, p *broker.Partition) *protocol.OpenReply
 	t := p.Topic()
 	s := t.Settings()
 	return &protocol.OpenReply{Handle: handle, Partitions: uint32(len(t.Partitions())), Floor: c.reportedLevel(c.ackLevel(s.MinDurability, s.ReplicaAck == protocol.ReplicaAckLeader)), MaxMessage: s.MaxMessageBytes,
-		Epoch: p.PartLog().Epoch(), Start: p.PartLog().Start(), End: p.Reader().Stretch(false).End()}
+		Epoch: p.PartLog().Epoch(), Start: p.PartLog().StreamStart(), End: p.Reader().Stretch(false).End()}
 }
 
 // doClose closes a handle. Its subscriptions end, and its appended runs are still acknowledged.

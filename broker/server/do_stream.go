@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -53,6 +54,10 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	}
 	if s.claim, err = s.part.Groups().Claim(m.Group, m.Epoch, s.fence); err != nil {
 		return nil, err
+	}
+	// A client commits any other first position itself.
+	if m.Subscribe.From.Kind == protocol.PositionStart {
+		s.part.Groups().NoteStart(protocol.GroupOffset{Group: m.Group, Offset: reply.Start, Epoch: m.Epoch})
 	}
 	c.startAfterResponse(r, s)
 	return reply, nil
@@ -108,6 +113,12 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 	}
 	s := c.newStream(r, m, d, d.part)
 	s.setRange(cursor, &reply)
+	// A start that is already gone is refused now, as it is in a partition that is not thinned.
+	if m.From.Kind == protocol.PositionOffset && s.isThinned(reply.Start) {
+		if _, err := d.part.Reader().RemnantAt(reply.Start); errors.As(err, new(*storage.RangeError)) {
+			return nil, nil, err
+		}
+	}
 	return s, &reply, nil
 }
 
@@ -162,6 +173,9 @@ func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker
 // setRange sets the cursor and the stop offset of a new subscription.
 func (s *subscription) setRange(cursor storage.Cursor, reply *protocol.SubscribeReply) {
 	s.cursor, s.stop, s.unsliced = cursor, reply.Stop, reply.Start
+	if s.isThinned(reply.Start) {
+		s.cursor = storage.CursorAt(reply.Start) // the seek may have passed a gap
+	}
 	if reply.Start >= reply.Stop {
 		s.cursor.Offset = reply.Stop // the range is empty, so skip the batch that contains its start too
 	}

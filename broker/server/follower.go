@@ -92,6 +92,9 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 			if state.Reply, err = resolve(p, m, func() (bool, error) { return readBarrier(ctx, p) }); err != nil {
 				continue
 			}
+			if state.Reply.Start < p.PartLog().Thinned() {
+				continue
+			}
 			var ok bool
 			if state.Index, ok = p.FollowerMayServe(state.Reply.Start); !ok {
 				continue
@@ -103,7 +106,7 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 				state.Compacted = new(forward.CompactedOf(log, s.options.Cluster.Compacted(name.ID, name.Partition)))
 			}
 		}
-		state.Start, state.End = p.PartLog().Start(), p.PartLog().Visible().Offset
+		state.Start, state.End = p.PartLog().StreamStart(), p.PartLog().Visible().Offset
 		state.Led = p.PartLog().Gone() == nil && !p.Tracker().RecentlyTransactional()
 	}
 	return states, nil

@@ -96,7 +96,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 // legacyStart returns the offset at which the group resumes. An offset that is outside the log, after retention or a
 // lost suffix, is clamped to the log with a warning.
 func (c *conn) legacyStart(p *broker.Partition, group string, resume *uint64) (uint64, error) {
-	start, err := p.Reader().Stretch(false).Resolve(protocol.Start)
+	start, err := p.Reader().Stream().Resolve(protocol.Start)
 	if err != nil {
 		return 0, err
 	}
@@ -169,7 +169,7 @@ func (l *legacyConsumer) unreachable(c *conn, now time.Duration) bool {
 // cannot report errors, so removed and aborted messages are skipped, and any other error closes the connection.
 func (c *conn) deliverLegacy(s *subscription) error {
 	seen, from := s.readable(), s.cursor.Offset
-	section, err := s.nextSection(&s.cursor, s.stop, protocol.MaxDeliver)
+	section, err := s.nextUnthinned(protocol.MaxDeliver)
 	// Retention has removed what the cursor points to, so the consumer skips to the log's new start. That start equals
 	// the cursor's offset when only control records were removed; such a skip is tried only once.
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && (gone.Start > from || gone.Start == from && !s.legacy.skipped) {

@@ -15,7 +15,7 @@ import (
 // stretchOf returns the range of p's log that a reader may see. history adds the archived messages, and uncommitted
 // adds those of open and aborted transactions.
 func stretchOf(p *broker.Partition, history, uncommitted bool) reading.Stretch {
-	stretch := p.Reader().Stretch(history)
+	stretch := reading.OfStream(p.Reader().Stretch(history))
 	if uncommitted {
 		return reading.Uncommitted(stretch)
 	}

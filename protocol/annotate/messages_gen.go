@@ -99,7 +99,7 @@ var Messages = []MessageSpec{
 			{"durable", "u64", "", "durable end", nil},
 			{"bytes", "u64", "", "of retained log", nil},
 			{"segments", "u32", "", "", nil},
-			{"newest", "u64", "time", "append time of the newest frame, ns since 1970; 0 = empty", nil},
+			{"newest", "u64", "time", "append time of the last message, ns since 1970; 0 = empty", nil},
 		}},
 		{"holds", "list", "", "what held back retention or compaction in its last round, by partition; at most 50", []MessageField{
 			{"partition", "u32", "", "", nil},

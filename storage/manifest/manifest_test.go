@@ -25,6 +25,16 @@ func TestTheUsageOfAPrunedSegmentStaysReadable(t *testing.T) {
 		Gaps: true, Removals: 4, Pruned: true, ReaderBytes: 200, Counted: 900}, m.Segments[0])
 }
 
+func TestTheEndOfAThinningStaysReadable(t *testing.T) {
+	const stored = `{"next_segment":4,"segments":[
+		{"id":3,"base":0,"first_index":1,"sealed":true,"size":900,"end_offset":30,"end_index":9,
+			"gaps":true,"removals":29,"removed":{"last":8,"messages":true,"thinned":30}},
+		{"id":2,"base":30,"first_index":10}]}`
+	var m Manifest
+	require.NoError(t, m.Decode([]byte(stored)))
+	require.Equal(t, Removed{Last: 8, Messages: true, Thinned: 30}, m.Segments[0].WhatWasRemoved())
+}
+
 func FuzzDecodeManifest(f *testing.F) {
 	f.Add([]byte(`{"next_segment":4,"segments":[{"id":1,"base":0,"first_index":1,"sealed":true,"size":10,"end_offset":3,"end_index":2},{"id":3,"base":3,"first_index":3}]}`))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -11,6 +11,10 @@ type Removed struct {
 	Aborts   bool `json:"aborts,omitempty"`   // it may lack records that aborted transactions
 	Links    bool `json:"links,omitempty"`    // it may lack records that lead from one job to another
 	Lost     bool `json:"lost,omitempty"`     // it may also lack frames that no rewrite has removed, as after a repair
+
+	// Thinned is the offset before which retention has removed the messages that no queue needs; 0 = it has not. Unlike
+	// the gaps of compaction, those are a loss to a reader. Releases up to 0.10.0 ignore and drop it.
+	Thinned uint64 `json:"thinned,omitempty"`
 }
 
 // Unknown returns the record of a segment of which anything may be missing, for any reason.
@@ -24,6 +28,7 @@ func (r Removed) Union(other Removed) Removed {
 		Aborts:   r.Aborts || other.Aborts,
 		Links:    r.Links || other.Links,
 		Lost:     r.Lost || other.Lost,
+		Thinned:  max(r.Thinned, other.Thinned),
 	}
 }
 

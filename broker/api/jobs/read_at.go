@@ -30,23 +30,24 @@ func readRanges(ctx context.Context, cl *client.Client, topic string, partition 
 		for to < len(offsets) && offsets[to]-offsets[to-1] <= gap {
 			to++
 		}
-		if err := readRange(ctx, cl, topic, partition, offsets[from:to], func(i int, r *client.Record) error { return take(from+i, r) }); err != nil {
+		taken, err := readRange(ctx, cl, topic, partition, offsets[from:to], func(i int, r *client.Record) error { return take(from+i, r) })
+		if err != nil {
 			return err
 		}
-		from = to
+		from += taken
 	}
 	return nil
 }
 
-// readRange is ReadAt for offsets that lie close together, so that one read covers them all. take gets nil for an
-// offset that the read passes without a record. If retention has removed the first offsets, the read starts again at
-// the partition's new start.
-func readRange(ctx context.Context, cl *client.Client, topic string, partition uint32, offsets []uint64, take func(i int, r *client.Record) error) error {
-	// next is the index of the first offset that take has not got yet. gone reports the offsets below before as missing.
-	next := 0
-	gone := func(before uint64) error {
-		for ; next < len(offsets) && offsets[next] < before; next++ {
-			if err := take(next, nil); err != nil {
+// readRange is ReadAt for offsets that lie close together, so that one read usually covers them all. It returns how many
+// of them take has got, which is at least one. take gets nil for an offset that the read passes without a record. The read
+// ends at a message that retention has removed. Later ones may still exist, because retention keeps those that queues need.
+func readRange(ctx context.Context, cl *client.Client, topic string, partition uint32, offsets []uint64,
+	take func(i int, r *client.Record) error) (taken int, err error) {
+	// passTo gives take the record r, or nil, for the offsets below end that it has not got yet.
+	passTo := func(end uint64, r *client.Record) error {
+		for ; taken < len(offsets) && offsets[taken] < end; taken++ {
+			if err := take(taken, r); err != nil {
 				return err
 			}
 		}
@@ -55,34 +56,24 @@ func readRange(ctx context.Context, cl *client.Client, topic string, partition u
 	last := offsets[len(offsets)-1]
 	for r, err := range cl.Read(ctx, topic, client.OfPartition(partition), client.From(protocol.At(offsets[0])),
 		client.Until(protocol.At(last+1)), client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead)) {
-		// The read goes on behind the damage, and gone then reports the offsets within it.
+		// The read goes on behind the damage, and the offsets within it are then reported as missing.
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue
 		}
-		if outside, ok := errors.AsType[*protocol.Error](err); ok && outside.Code == protocol.OffsetOutOfRange {
-			// Retention has removed some offsets. Those from the partition's new start (outside.From) on are still there.
-			before := next
-			if err := gone(outside.From); err != nil {
-				return err
-			}
-			// Either no offset is left, or none was below the new start, so that reading again would fail in the same
-			// way.
-			if next == before || next == len(offsets) {
-				break
-			}
-			return readRange(ctx, cl, topic, partition, offsets[next:], func(i int, r *client.Record) error { return take(next+i, r) })
+		if errors.Is(err, protocol.OffsetOutOfRange) {
+			err = passTo(offsets[0]+1, nil)
+			return taken, err
+		}
+		if err == nil {
+			err = passTo(r.Offset, nil)
+		}
+		if err == nil {
+			err = passTo(r.Offset+uint64(r.Span), r)
 		}
 		if err != nil {
-			return err
-		}
-		if err := gone(r.Offset); err != nil {
-			return err
-		}
-		for ; next < len(offsets) && offsets[next] < r.Offset+uint64(r.Span); next++ {
-			if err := take(next, r); err != nil {
-				return err
-			}
+			return taken, err
 		}
 	}
-	return gone(protocol.NoStop)
+	err = passTo(protocol.NoStop, nil)
+	return taken, err
 }

@@ -18,6 +18,10 @@ const BaseLevel = releases.BaseLevel
 // must not gate a feature.
 var CurrentLevel = releases.Latest().Level + 1
 
+// LevelThinnedKeys lets retention thin a topic that is also compacted. Release 0.10.0 would show readers an old job whose
+// key a removed tombstone has deleted.
+const LevelThinnedKeys Level = 10
+
 // HoldLevel translates the setting upgrade.hold, which names the release that the data must stay readable for, into
 // that release's level. It returns 0 for the empty string, and an error for a release at which an upgrade cannot be
 // held.

@@ -69,7 +69,7 @@ func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, e
 // that the group has a position in another partition of the topic. If it has none here, its lag then counts from the
 // first retained record.
 func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
-	if start := p.PartLog().Start(); committed == offset.None && started && start < p.PartLog().Visible().Offset {
+	if start := p.PartLog().StreamStart(); committed == offset.None && started && start < p.PartLog().Visible().Offset {
 		committed = start
 	}
 	l, err := p.Groups().Lag(committed)
@@ -85,7 +85,7 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 // partition's first if the grant before it has failed, and a later coordinator cannot tell that such a partition is late.
 func own(p *broker.Partition, r *protocol.OwnerRecord, late bool) (index uint64, err error) {
 	if late && p.Groups().State(r.Group).Committed == offset.None {
-		start, err := p.Reader().Stretch(false).Resolve(protocol.Start)
+		start, err := p.Reader().Stream().Resolve(protocol.Start)
 		if err != nil {
 			return 0, err
 		}

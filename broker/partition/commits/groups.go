@@ -57,7 +57,7 @@ func (c *Groups) Attach(n *Node, log *partlog.Log, a *appender.Appender, produce
 	c.Init(&groupLog{Log: log, appender: a}, n.Offsets.Partition(log.Topic.ID(), log.Number), &n.Counts.Commits, &n.Counts.CommitRecords)
 	c.node, c.partLog, c.producers = n, log, producers
 	c.memory = log.Memory
-	c.logStart = log.Start
+	c.logStart = log.StreamStart
 	c.opened = n.Clock.Steady()
 }
 
@@ -116,6 +116,19 @@ func (c *Groups) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committ
 	}
 	c.startCommit(g, "", mode, to, item)
 }
+
+// NoteStart commits the offset at which a member begins to read, if its group has no commit yet. Otherwise the group would
+// begin at the start of the partition again, and never learn what was removed meanwhile.
+func (c *Groups) NoteStart(g protocol.GroupOffset) {
+	if _, has := c.Committed(g.Group); !has {
+		c.StartCommit(g, Monotonic, unawaitedCommit{}, 0)
+	}
+}
+
+// unawaitedCommit is the Committer of NoteStart. After a failure the member can still read, and the next one tries again.
+type unawaitedCommit struct{}
+
+func (unawaitedCommit) Committed(int, error) {}
 
 // startCommit validates a commit and adds it to the next batch, with an optional metadata text. The result, even an
 // immediate refusal, is reported by calling to.Committed with item.

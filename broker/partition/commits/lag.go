@@ -67,7 +67,7 @@ func (c *Groups) Lag(committed uint64) (l Lag, err error) {
 // be later than the first message that the log's files still hold, and the messages in between are no lag. A group that
 // has never committed lags by all messages.
 func (c *Groups) lagOf(log *storage.Log, committed uint64, now int64) Lag {
-	from := c.partLog.Start()
+	from := c.partLog.StreamStart()
 	if committed != offset.None {
 		from = max(from, committed)
 	}

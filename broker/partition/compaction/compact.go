@@ -37,28 +37,31 @@ func addReport(r *storage.CompactReport, earlier storage.CompactReport) {
 
 // nextRewrite chooses the kind of rewrite that the partition's turn at the compactor is used for. In order, those are:
 // dividing a segment for retention, compaction by key, removing aborted transactions, pruning the old records of
-// readers, and thinning out settled jobs. A pruning that is due also runs ahead of the other kinds, except a division.
+// readers, and thinning out settled jobs. A thinning that is due takes the turn of a compaction by key that nobody waits
+// for. A pruning that is due also runs ahead of the other kinds, except a division.
 //
-// wanted reports whether the rewrite is still needed when it begins. thins means that it removes messages from a topic
-// that is not compacted by key.
+// wanted reports whether the rewrite is still needed when it begins. thins means that it removes messages
+// regardless of their keys.
 func (c *Service) nextRewrite() (run rewrite, wanted func() bool, thins bool) {
 	settings := c.partLog.Topic.Settings()
 	always := func() bool { return true }
 	// Someone waits for a compaction, as after millrace topics compact. That goes before a division.
 	isAwaited := c.sealWanted.Load() && c.partLog.Compacts()
+	thinningDue := c.thinningDue(settings)
 	switch {
 	case c.retention.DivisionWanted() && !isAwaited: // the next round of maintenance requests what else is due
 		return c.retention.RunDivision, always, false
-	case c.partLog.Compacts():
+	case c.partLog.Compacts() && (isAwaited || !thinningDue):
 		run, wanted = c.compactLog, c.partLog.Compacts
 		c.pruneBeforeArchiving(settings)
-	case c.partLog.Storage != nil && c.tracker.PurgeDue(settings):
+	case !c.partLog.Compacts() && c.partLog.Storage != nil && c.tracker.PurgeDue(settings):
 		run, wanted, thins = c.purgeAborted, c.tracker.TooManyAborted, true
-	case c.pruningDue(settings) && !c.thinningDue(settings):
+	case c.pruningDue(settings) && !thinningDue:
 		return c.prune, always, false
 	default:
 		run, thins = c.thinLog, true
-		wanted = func() bool { return c.retention.Held() != nil && c.thins(c.partLog.Topic.Settings()) }
+		wanted = func() bool { return c.wantsThinning(c.partLog.Topic.Settings()) }
+		c.pruneBeforeArchiving(settings)
 	}
 	if c.pruningDue(settings) {
 		run = sequence(c.prune, run)

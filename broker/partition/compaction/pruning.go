@@ -141,7 +141,7 @@ func endOfSegment(log *storage.Log, index uint64) uint64 {
 	return index
 }
 
-// pruneBeforeArchiving is called before a compaction by key, which archives the segments before it changes them. If
+// pruneBeforeArchiving is called before a compaction by key or a thinning, which archives the segments before it changes them. If
 // those have many records of readers, it makes a pruning due, so that the archive does not keep them forever.
 func (c *Service) pruneBeforeArchiving(s *catalog.Settings) {
 	if !s.Archive || c.partLog.Unavailable() != nil {

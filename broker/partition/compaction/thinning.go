@@ -5,34 +5,39 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // Retention removes only the oldest segments, so one job that waits for months in a queue with retain would
-// keep all later ones. Thinning rewrites the segments that are past the topic's retention with only their unsettled
-// and recently ended messages. Those keep their offsets, and with them their leases, attempts and addresses. It runs as a
-// compaction, and leaves the same kind of gaps.
+// keep all later ones. Thinning rewrites the segments that are past the topic's retention with only the messages that
+// queues need. Those keep their offsets, and with them their leases, attempts and addresses. For readers and groups, the
+// partition then starts after those segments.
 
-// thinningsPerRetention is how often a partition is thinned at most within the topic's retention.
-const thinningsPerRetention = 8
+// fullDiskPause separates two thinnings on a full disk.
+const fullDiskPause = 20 * time.Second
 
-// thins reports whether the topic's settings allow thinning. An archive must get every message, and in a compacted topic
-// an unsettled message would outlast its tombstone. The interest policy keeps everything after an unsettled message.
-func (c *Service) thins(s *catalog.Settings) bool {
-	onlyExpires := s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
-	return onlyExpires && s.Policy != protocol.RetainInterest
-}
-
-// thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.
-func (c *Service) thinningDue(s *catalog.Settings) bool {
-	held := c.retention.Held()
-	byQueue := held != nil && (held.By == protocol.HeldByInterest || held.By == protocol.HeldByFlow || held.By == protocol.HeldByBatch)
-	if !byQueue || !c.thins(s) {
+// wantsThinning reports whether a queue keeps segments that are past the topic's retention.
+func (c *Service) wantsThinning(s *catalog.Settings) bool {
+	expires := s.Cleanup&protocol.CleanupDelete != 0 && s.Retention > 0
+	if !expires || !c.retention.KeptForQueue() {
 		return false
 	}
-	return time.Duration(c.partLog.Node.Now()-c.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention
+	return s.Cleanup&protocol.CleanupCompact == 0 || c.partLog.Allows(meta.LevelThinnedKeys)
+}
+
+// thinningDue reports whether a thinning is wanted, and the last one was long enough ago.
+func (c *Service) thinningDue(s *catalog.Settings) bool {
+	if !c.wantsThinning(s) {
+		return false
+	}
+	pause := s.Retention / retention.ThinningsPerRetention
+	if c.retention.ThinsUrgently(s) {
+		pause = min(pause, fullDiskPause)
+	}
+	return time.Duration(c.partLog.Node.Now()-c.thinnedAt.Load()).Abs() >= pause
 }
 
 // thinLog rewrites the segments that are past the topic's retention with only the messages that queues still need, so
@@ -54,6 +59,10 @@ func (c *Service) thinLog(ctx context.Context) (r storage.CompactReport, err err
 	}
 	options := c.options(needs)
 	options.Needed = needs.Message
+	options.Expires = true
 	options.MergeSpan = 0 // all of these segments are past the retention
-	return log.Compact(ctx, options)
+	if r, err = log.Compact(ctx, options); err == nil {
+		c.retention.NoteThinned(needs)
+	}
+	return r, err
 }

@@ -155,6 +155,11 @@ func (q *Queue) countExpired(items []protocol.Settled) {
 		switch it.Verb {
 		case protocol.SettledExpired:
 			expired = !q.compacted(it) && !queue.Withdrawn(it.Reason)
+			// A thinning has removed jobs of a queue without retain.
+			if q.compacted(it) && it.Reason == "" && it.Base < q.Log.Thinned() {
+				q.Log.Node.Counts.ExpiredRetention.Add(uint64(it.Records))
+				q.CountRetention(uint64(it.Records))
+			}
 		case protocol.SettledDying:
 			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired)
 		// If the queue keeps dead letters, the message was already counted when it was dying.

@@ -36,6 +36,8 @@ type Log struct {
 	hidden             atomic.Uint64         // a TRIM record hides the offsets before this one
 	trimmed            atomic.Uint64         // likewise, also from readers of the archive
 
+	last atomic.Pointer[lastMessage] // see NoteLastMessage
+
 	tail    wait.List // waiters for the visible end
 	durable wait.List // waiters for the commit index
 }
@@ -180,6 +182,17 @@ func (l *Log) Start() uint64 {
 	return max(l.Storage.Start(), l.hidden.Load())
 }
 
+// Thinned is the offset before which retention has left only the messages that queues need, or 0.
+func (l *Log) Thinned() uint64 {
+	if l.Storage == nil {
+		return 0
+	}
+	return l.Storage.Thinned()
+}
+
+// StreamStart is the offset at which the partition starts for readers and groups. Only queues begin before it.
+func (l *Log) StreamStart() uint64 { return max(l.Start(), l.Thinned()) }
+
 // Visible is the end of what can be read. Readers of committed messages stop at Stable.
 func (l *Log) Visible() storage.End {
 	if l.Storage == nil {
@@ -219,7 +232,38 @@ func (l *Log) Info() protocol.PartitionInfo {
 		durable = l.Storage.Visible().Offset
 	}
 	return protocol.PartitionInfo{State: state, Epoch: l.Epoch(), Start: l.Start(), End: l.Storage.Visible().Offset,
-		Durable: durable, Bytes: uint64(size), Segments: uint32(segments), Newest: uint64(l.Storage.Newest())}
+		Durable: durable, Bytes: uint64(size), Segments: uint32(segments), Newest: uint64(l.newestMessage())}
+}
+
+// lastMessage is the append time of the message before an offset, in ns since 1970; 0 = it is gone.
+type lastMessage struct {
+	end uint64
+	at  int64
+}
+
+// NoteLastMessage has Info report the time of the last message, however many control records follow it. If the log has
+// gained a message, it calls appendedAt, which may read the disk. Info must not do that itself.
+func (l *Log) NoteLastMessage(appendedAt func(log *storage.Log, offset uint64) int64) {
+	noted, last := l.last.Load(), lastMessage{end: l.Storage.Visible().Offset}
+	if noted != nil && noted.end == last.end {
+		return
+	}
+	if last.end > 0 {
+		last.at = appendedAt(l.Storage, last.end-1)
+	}
+	// A read that has failed must not make the partition look empty.
+	if isEmpty := last.end == l.Start(); last.at != 0 || isEmpty {
+		l.last.Store(new(last))
+	}
+}
+
+// newestMessage returns when the last message was appended. Until NoteLastMessage has seen that message, it returns the
+// time of the newest frame, which is at most one round of maintenance later.
+func (l *Log) newestMessage() int64 {
+	if last := l.last.Load(); last != nil && last.end == l.Storage.Written().Offset {
+		return last.at
+	}
+	return l.Storage.Newest()
 }
 
 // Failed reports whether err, from background work on the partition, is worth reporting. It is not once the

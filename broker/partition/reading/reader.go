@@ -23,6 +23,9 @@ type Reader struct {
 // of the log, or with history at the start of the archive.
 func (r *Reader) Stretch(history bool) Stretch { return Stretch{reader: r, history: history} }
 
+// Stream is the Stretch of a group: without the archive, and OfStream.
+func (r *Reader) Stream() Stretch { return OfStream(r.Stretch(false)) }
+
 // Next returns the whole frames at c and advances c.
 func (r *Reader) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
 	log, err := r.Log.Ready()

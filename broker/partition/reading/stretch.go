@@ -14,19 +14,35 @@ type span interface {
 	SeekTime(ns int64) (uint64, error)
 }
 
-// Stretch is the range of offsets that a stream reader may read. It begins at the start of the log, or of the archive
+// Stretch is the range of offsets that a reader may read. It begins at the start of the log, or of the archive
 // for a reader of history. It ends before the first open transaction, unless it is Uncommitted. The name is released
 // API.
 type Stretch struct {
 	reader      *Reader
 	history     bool
 	uncommitted bool
+	stream      bool
 }
 
 // Uncommitted returns the range that ends at the visible end instead of the stable offset.
 func Uncommitted(s Stretch) Stretch {
 	s.uncommitted = true
 	return s
+}
+
+// OfStream returns the range for a reader or group, as opposed to a queue. It starts after the old messages that retention
+// has left for queues, so that a reader which begins at the start meets none of the gaps between them.
+func OfStream(s Stretch) Stretch {
+	s.stream = true
+	return s
+}
+
+// Thinned returns the offset before which a gap is a loss to the reader, or 0. A reader of the archive expects gaps.
+func (s Stretch) Thinned() uint64 {
+	if !s.stream || s.history {
+		return 0
+	}
+	return s.reader.Log.Thinned()
 }
 
 // End returns the offset at which a reader must stop for now. That is the first message of the oldest open transaction,
@@ -84,7 +100,7 @@ func (l trimmedLog) SeekTime(ns int64) (uint64, error) {
 // Start is the first offset of the range; 0 if the partition is unavailable.
 func (s Stretch) Start() uint64 {
 	if _, where, err := s.span(); err == nil {
-		return where.Start()
+		return max(where.Start(), s.Thinned())
 	}
 	return 0
 }
@@ -97,18 +113,20 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+	start := max(where.Start(), s.Thinned())
 	switch pos.Kind {
 	case protocol.PositionStart:
-		return where.Start(), nil
+		return start, nil
 	case protocol.PositionEnd:
 		return s.End(), nil
 	case protocol.PositionLast:
-		return s.last(pos.Value, where.Start(), s.End()), nil
+		return s.last(pos.Value, start, s.End()), nil
 	case protocol.PositionTime:
 		offset, err := where.SeekTime(int64(min(pos.Value, 1<<63-1)))
 		if err != nil {
 			return 0, s.reader.Log.At(err)
 		}
+		offset = max(offset, start)
 		if s.uncommitted {
 			return offset, nil
 		}

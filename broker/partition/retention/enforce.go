@@ -33,8 +33,12 @@ func limits(s *catalog.Settings) (age time.Duration, size int64) {
 func (r *Service) Review(s *catalog.Settings) {
 	if age, size := limits(s); age == 0 && size == 0 {
 		r.reportHolder(nil, 0)
+		r.keptForQueue.Store(false)
 	}
 }
+
+// KeptForQueue reports whether the last round has left overdue segments because a queue needs some of their messages.
+func (r *Service) KeptForQueue() bool { return r.keptForQueue.Load() }
 
 // Maintain is retention's part of periodic maintenance. It saves a checkpoint if one is due, applies the log's age and
 // size limits, and then those of the archive. Even a topic without limits may need an old active segment sealed, so the
@@ -81,6 +85,7 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 		end, over := r.overdue(b)
 		if over == 0 {
 			r.reportHolder(nil, 0)
+			r.keptForQueue.Store(false)
 			r.flows.forget()
 			return nil
 		}
@@ -120,6 +125,7 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 				continue
 			}
 		}
+		r.keptForQueue.Store(needs.isForQueue())
 		r.reportHolder(cmp.Or(needs.unsettled, needs.other), over)
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/logindex"
@@ -12,54 +13,63 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
 
+// maxListed bounds the jobs and the delayed steps that a rewrite by key or a pruning lists. With more, it spares all links.
+const maxListed = 1 << 20
+
 // keptJobs is the jobs that a rewrite keeps with their history, and the flows that are still needed.
 type keptJobs struct {
-	pin uint64 // it keeps everything from this index on
+	pin uint64 // a thinning keeps everything from this index on
+	end uint64 // and from this offset on
 
-	jobs    keptOffsets
-	tickets keptOffsets // of delayed steps
-	most    uint64      // jobs
+	jobs    offsetSet
+	tickets offsetSet // of delayed steps
+	most    uint64    // jobs
 }
 
 // few reports whether the kept jobs are still few enough for a rewrite to go ahead.
-func (k *keptJobs) few() bool { return uint64(len(k.jobs)) <= k.most && len(k.tickets) <= maxThinKept }
-
-func (k *keptJobs) sort() {
-	slices.Sort(k.jobs)
-	slices.Sort(k.tickets)
-	k.jobs, k.tickets = slices.Compact(k.jobs), slices.Compact(k.tickets)
+func (k *keptJobs) few() bool {
+	return k.jobs.count <= k.most && k.tickets.count <= max(k.most, maxListed)
 }
 
-// add extends the jobs that a thinning keeps by whole flows. It adds the old jobs before end that lead to an unfinished
-// or recently ended step, and then all other steps of the flows of kept jobs. It reports whether the thinning can go
-// ahead: not if they are too many, or if a partition on a flow's way does not answer.
-func (k *keptJobs) add(ctx context.Context, r *Service, end storage.End) (proceed bool, err error) {
-	log, surveys := r.partLog.Storage, r.surveys()
-	if len(surveys) == 0 {
+// keep adds those of the jobs [base, end) that a thinning would remove. It stops once they are too many.
+func (k *keptJobs) keep(base, end uint64) {
+	for offset := base; offset < min(end, k.end) && k.few(); offset++ {
+		k.jobs.add(offset)
+	}
+}
+
+// addWholeFlows extends the jobs that a thinning keeps by whole flows. It adds the old jobs before end that lead to a step
+// which is unfinished or has ended within statusTime, and then all other steps of the flows of kept jobs. It reports
+// whether the thinning can go ahead: not if they are too many, or if a partition on a flow's way does not answer.
+func (k *keptJobs) addWholeFlows(ctx context.Context, r *Service, end storage.End, statusTime time.Duration) (proceed bool, err error) {
+	st := r.host.Lock()
+	mayHaveFlows := st.MayHaveFlows()
+	st.Unlock()
+	if !mayHaveFlows {
 		return true, nil
 	}
-	cutoff := flowCutoff(r.partLog.Node.Now(), r.partLog.Topic.Settings().Retention)
-	err = k.addFlows(ctx, surveys, end, cutoff)
+	err = k.addFlows(ctx, r.surveys(), end, flowCutoff(r.partLog.Node.Now(), statusTime))
 	if err != nil && jobs.IsOutage(err) { // the next thinning tries again
 		return false, ctx.Err()
 	}
 	if err != nil || !k.few() {
 		return false, err
 	}
+	log := r.partLog.Storage
 	flows, err := k.flows(r.partLog)
 	if err == nil {
 		offsets := logread.Range{From: log.Start(), To: end.Offset}
 		err = k.addSteps(ctx, log, offsets, logindex.Range{First: 1, Last: end.Index}, flows)
 	}
-	return k.few(), err
+	return err == nil && k.few(), err
 }
 
 // addFlows keeps the jobs up to end whose flows are open, or have ended since cutoff. It stops once they are too many.
 func (k *keptJobs) addFlows(ctx context.Context, surveys []flowSurvey, end storage.End, cutoff int64) error {
-	defer k.sort()
 	for i := range surveys {
 		if err := k.addNeeded(ctx, &surveys[i], end, cutoff); err != nil {
 			return err
@@ -80,34 +90,54 @@ func (k *keptJobs) addNeeded(ctx context.Context, s *flowSurvey, end storage.End
 		}
 		if !s.walks.Moving() {
 			needed, _ := s.walks.Needed(cutoff)
-			*list = append(*list, needed...)
+			for _, key := range needed {
+				list.add(key)
+			}
 		}
 	}
 	return nil
 }
 
-// flows returns the IDs of the flows to which the kept jobs and delayed steps belong, read from their messages.
+// flowSet is the flows of some jobs. Most jobs are the first of their flow, so those take no entry of their own.
+type flowSet struct {
+	here   txn.Target
+	jobs   *offsetSet
+	others map[flow.ID]bool
+}
+
+func (s flowSet) has(id flow.ID) bool {
+	beganHere := id.TopicID == s.here.ID && id.Partition == s.here.Partition
+	return beganHere && s.jobs.has(id.Offset) || s.others[id]
+}
+
+func (s flowSet) add(id flow.ID) {
+	if !s.has(id) {
+		s.others[id] = true
+	}
+}
+
+// flows returns the flows to which the kept jobs and delayed steps belong, read from their messages.
 // addSteps then keeps the other steps of those flows.
-func (k *keptJobs) flows(log *partlog.Log) (map[flow.ID]bool, error) {
-	flows := make(map[flow.ID]bool)
+func (k *keptJobs) flows(log *partlog.Log) (flowSet, error) {
+	flows := flowSet{here: log.AsTarget(), jobs: &k.jobs, others: make(map[flow.ID]bool)}
 	c := logread.Cursor{Reader: log.Storage.FrameReader()}
 	defer c.Reader.Close()
-	for _, offset := range k.jobs {
+	for offset := range k.jobs.ascending() {
 		record := c.At(offset)
 		if logread.IsDiskFailure(c.Err) {
-			return nil, c.Err
+			return flows, c.Err
 		}
 		record.Offset = offset // also if it is damaged
-		flows[c.Origin(log.AsTarget(), &record).ID()] = true
+		flows.add(c.Origin(flows.here, &record).ID())
 	}
-	for _, ticket := range k.tickets {
+	for ticket := range k.tickets.ascending() {
 		f, err := c.Reader.Read(ticket)
 		if err != nil {
-			return nil, err
+			return flows, err
 		}
 		step, _ := logread.ScheduledStep(f)
 		if origin, has := flow.OriginOf(step.Headers); has {
-			flows[origin.ID()] = true
+			flows.add(origin.ID())
 		}
 	}
 	return flows, nil
@@ -116,17 +146,16 @@ func (k *keptJobs) flows(log *partlog.Log) (map[flow.ID]bool, error) {
 // addListedParts keeps the parts that the kept callbacks list in their headers. addSteps would miss a part whose
 // message compaction has removed. It stops once too many are kept.
 func (k *keptJobs) addListedParts(log *storage.Log) error {
-	defer k.sort()
 	c := logread.Cursor{Reader: log.FrameReader()}
 	defer c.Reader.Close()
-	for _, callback := range slices.Clone(k.jobs) {
+	for _, callback := range slices.Collect(k.jobs.ascending()) {
 		layout, _ := flow.LayoutOf(c.At(callback).Headers) // a message that is gone lists no part
 		if logread.IsDiskFailure(c.Err) {
 			return c.Err
 		}
 		for _, parts := range layout.Parts {
 			for offset := parts.Base; offset < parts.End && k.few(); offset++ {
-				k.jobs = append(k.jobs, offset)
+				k.jobs.add(offset)
 			}
 		}
 	}
@@ -137,17 +166,14 @@ func (k *keptJobs) addListedParts(log *storage.Log) error {
 // are needed even if they lead nowhere: a callback reads the results of its parts, and the search for a successor reads
 // the messages that were stored with it. It stops once too many are kept.
 func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, offsets logread.Range, indexes logindex.Range,
-	flows map[flow.ID]bool) error {
-	defer k.sort()
+	flows flowSet) error {
 	belongs := func(step *protocol.Record) bool {
 		origin, has := flow.OriginOf(step.Headers)
-		return has && flows[origin.ID()]
+		return has && flows.has(origin.ID())
 	}
-	// known is a copy of the sorted lists. It is used for lookups while new entries are appended to k.
-	known := *k
 	err := logread.ScanRecordsWhile(log, offsets, func(r *protocol.Record) bool {
-		if belongs(r) && !known.jobs.overlaps(r.Offset, r.Offset+1) {
-			k.jobs = append(k.jobs, r.Offset)
+		if belongs(r) {
+			k.jobs.add(r.Offset)
 		}
 		return k.few() && ctx.Err() == nil
 	})
@@ -155,8 +181,8 @@ func (k *keptJobs) addSteps(ctx context.Context, log *storage.Log, offsets logre
 		return err
 	}
 	_, err = logread.ScanRanges(ctx, log, []logindex.Range{indexes}, indexes, func(f protocol.Frame) (bool, error) {
-		if step, isStep := logread.ScheduledStep(f); isStep && belongs(&step) && !known.tickets.overlaps(f.Index(), f.Index()+1) {
-			k.tickets = append(k.tickets, f.Index())
+		if step, isStep := logread.ScheduledStep(f); isStep && belongs(&step) {
+			k.tickets.add(f.Index())
 		}
 		return !k.few(), nil
 	})

@@ -63,7 +63,7 @@ func (r *Service) lossesBefore(end uint64, groups []string, jobsEnd func(Queue) 
 	}
 	for _, group := range groups {
 		committed, _ := r.groups.Committed(group) // without a commit, a group's lag counts from the start
-		from := max(committed, r.partLog.Start())
+		from := max(committed, r.partLog.StreamStart())
 		if from >= end {
 			continue
 		}

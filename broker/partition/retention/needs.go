@@ -22,9 +22,10 @@ import (
 //	open transactions   all from the oldest one on             all but a trim
 //	followers           all that one of them still lacks       rewrites
 //	the present state   the control records that are not Spent rewrites; retention and trims copy delayed messages forward
-//	queues              their unsettled messages               compaction and thinning; retention as the settings say
+//	queues              their unsettled messages               compaction; retention and thinning as the settings say
 //	batches and flows   the records of those that are open     rewrites; retention by age for a queue with retain
-//	groups              the messages that they have not read   thinning
+//
+// Groups and other stream readers need nothing. They are told what they have missed.
 
 // Rewrite is a reason to rewrite segments.
 type Rewrite uint8
@@ -217,7 +218,7 @@ func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, dead []batches.
 // addOpenFlows makes a rewrite keep the records that lead from an old job to an unfinished step of its flow. If it
 // cannot list those jobs, because they are too many or another partition does not answer, all such links are kept.
 func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
-	n.kept = &keptJobs{most: maxThinKept}
+	n.kept = &keptJobs{most: maxListed}
 	err := n.kept.addFlows(ctx, r.surveys(), r.partLog.Storage.Visible(), r.partLog.Node.Now())
 	n.allFlows = err != nil || !n.kept.few()
 	if err != nil && jobs.IsOutage(err) { // another partition must not stop the rewrite
@@ -231,25 +232,24 @@ func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
 // still wait.
 func (r *Service) addParts(ctx context.Context, n *Needs, dead []batches.DeadCallback) error {
 	log := r.partLog.Storage
-	n.parts = keptJobs{most: maxThinKept}
+	n.parts = keptJobs{most: maxListed}
 	steps := logread.Range{From: math.MaxUint64}
 	for _, callback := range dead {
 		if isOver := !n.allFlows && !n.kept.jobs.overlaps(callback.Offset, callback.Offset+1); isOver {
 			continue
 		}
-		n.parts.jobs = append(n.parts.jobs, callback.Offset)
+		n.parts.jobs.add(callback.Offset)
 		steps.From = min(steps.From, callback.Parent)
 		steps.To = max(steps.To, callback.Offset)
 		if callback.PartRedriven {
 			steps.To = math.MaxUint64
 		}
 	}
-	if len(n.parts.jobs) == 0 {
+	if n.parts.jobs.count == 0 {
 		return nil
 	}
 	steps.From = max(steps.From, log.Start())
 	steps.To = min(steps.To, log.Visible().Offset)
-	n.parts.sort()
 	flows, err := n.parts.flows(r.partLog)
 	if err != nil {
 		return err
@@ -287,7 +287,7 @@ func (n *Needs) History(f protocol.Frame) bool {
 
 // PartHistory reports whether a dead callback may read the record f after a redrive.
 func (n *Needs) PartHistory(f protocol.Frame) bool {
-	return len(n.parts.jobs) > 0 && n.parts.hasHistoryIn(f)
+	return n.parts.jobs.count > 0 && n.parts.hasHistoryIn(f)
 }
 
 // IsLink reports whether the record f ends a job whose work may have continued in another job: a successor, a

@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -19,6 +20,16 @@ type overdueNeeds struct {
 	unsettledPin uint64                  // the first index that unsettled messages need
 	unsettled    *protocol.PartitionHold // the queue of those
 	other        *protocol.PartitionHold // what has lowered end
+
+	keepsStatus bool // a job that has ended lowers end, and will for longer than the time between two thinnings
+}
+
+// isForQueue reports whether a queue keeps overdue segments, of which a thinning may remove the other messages.
+func (n *overdueNeeds) isForQueue() bool {
+	isQueue := func(h *protocol.PartitionHold) bool {
+		return h != nil && h.By != protocol.HeldByDelayed && !h.By.IsTransaction()
+	}
+	return n.keepsStatus || isQueue(n.unsettled) || isQueue(n.other)
 }
 
 // needsWithin works out how much of the segments that exceed the limits, which reach up to end, may really be removed.
@@ -28,7 +39,8 @@ func (r *Service) needsWithin(ctx context.Context, s *catalog.Settings, b bounds
 	if n.unsettledPin, n.unsettled, err = r.interest(s); err != nil {
 		return n, err
 	}
-	if n.end, n.other, err = r.spareRetained(ctx, end, b); err != nil {
+	n.end = end
+	if err = r.spareRetained(ctx, &n, b); err != nil {
 		return n, err
 	}
 	open, transaction := r.tracker.Pin()
@@ -77,38 +89,43 @@ func (q Queue) needsLetters() bool {
 	return owes || q.Machine.KeepsExpired()
 }
 
-// spareRetained applies the setting retain to the overdue segments, which reach up to end. It lowers end so that the
-// age limit spares unsettled jobs, recently ended ones and those of unfinished flows, and returns the queue or flow
-// that is the cause. What exceeds the size limit stays overdue, so that a consumer cannot lift an operator's bound.
-func (r *Service) spareRetained(ctx context.Context, end storage.End, b bounds) (storage.End, *protocol.PartitionHold, error) {
-	log := r.partLog.Storage
+// spareRetained applies the setting retain to the overdue segments, which reach up to n.end. It lowers that so that the
+// age limit spares unsettled jobs, recently ended ones and those of unfinished flows, and notes the cause. What exceeds
+// the size limit stays overdue, so that a consumer cannot lift an operator's bound.
+func (r *Service) spareRetained(ctx context.Context, n *overdueNeeds, b bounds) error {
+	end, statusTime := n.end, r.statusTime(b.age)
 	keep, h, err := r.oldestUnsettled(protocol.HeldByInterest, Queue.Retains)
 	if err != nil {
-		return end, nil, err
+		return err
 	}
-	stop := end.Offset
+	unsettled := end.Offset
 	if keep > end.Index {
 		h = nil
 	} else {
-		stop = h.Offset
+		unsettled = h.Offset
 	}
 	// This comes second, so that a job which ends meanwhile is found by one of the two.
-	stop, err = r.oldestRecentEnd(ctx, b.age, stop)
+	stop, err := r.oldestRecentEnd(ctx, statusTime, unsettled)
 	if err != nil {
-		return end, nil, err
+		return err
 	}
-	flows := r.flows.findPin(ctx, r, b.age, storage.End{Offset: stop, Index: end.Index})
+	if stop < unsettled {
+		left := statusTime - env.Age(r.lastEnd.at, r.partLog.Node.Now())
+		n.keepsStatus = left > b.age/ThinningsPerRetention
+	}
+	flows := r.flows.findPin(ctx, r, statusTime, storage.End{Offset: stop, Index: end.Index})
 	stop, keep = flows.offset, min(keep, flows.index)
-	h = cmp.Or(h, flows.hold) // a queue that is behind is the more urgent cause
 	if keep > end.Index && stop == end.Offset {
-		return end, nil, nil
+		return nil
 	}
-	settled, err := log.Trim(stop, keep, true) // true = a dry run
-	end, _ = r.overdue(b.withoutAge())
-	if settled.Segments > 0 && settled.Index > end.Index {
-		end = storage.End{Offset: settled.Start, Index: settled.Index}
+	n.other = cmp.Or(h, flows.hold) // a queue that is behind is the more urgent cause
+
+	settled, err := r.partLog.Storage.Trim(stop, keep, true) // true = a dry run
+	n.end, _ = r.overdue(b.withoutAge())
+	if settled.Segments > 0 && settled.Index > n.end.Index {
+		n.end = storage.End{Offset: settled.Start, Index: settled.Index}
 	}
-	return end, h, err
+	return err
 }
 
 // oldestUnsettled returns the first index of the log that the matching queues need, and a description of the slowest

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +18,22 @@ import (
 
 // A job's status and result can be read only while the log has the job. In a queue with retain, the topic's retention
 // therefore counts from the end of a job. The ends are read from the log, so they survive restarts and take no memory.
+
+// briefStatusTime lets a client that waits for a job read its end.
+const briefStatusTime = time.Second
+
+// statusTime returns how long a job that is past the retention stays after its end. Normally that is another retention.
+// But a finished backlog must not keep a disk full, so it is brief while the overdue segments take more than the disk has
+// free. The topic's other partitions are assumed to be like this one.
+func (r *Service) statusTime(retention time.Duration) time.Duration {
+	_, overdue := r.partLog.Storage.Overdue(retention, 0)
+	room, known := r.partLog.Node.Store.Room()
+	crowdsDisk := known && overdue*int64(r.partLog.Topic.Settings().Partitions) > room
+	if crowdsDisk || r.appender.DiskFull() {
+		return min(retention, briefStatusTime)
+	}
+	return retention
+}
 
 // recentEnd is a range of jobs that ended within the topic's retention.
 type recentEnd struct {
@@ -113,24 +128,19 @@ func (r *Service) eachRecentEnd(ctx context.Context, generation uint32, retentio
 	return nil
 }
 
-// withRecentEnds adds to kept, the messages that a thinning keeps, the jobs before stop that have ended within the
-// retention time, whose status must stay readable. few is false if the list then exceeds mostKept, in which case the
-// thinning is off.
-func (r *Service) withRecentEnds(ctx context.Context, stop uint64, kept keptOffsets) (_ keptOffsets, few bool, err error) {
-	most := mostKept(r.partLog.Storage, stop)
+// addRecentEnds keeps the jobs that have ended within statusTime, whose status must stay readable. It stops once too many
+// are kept.
+func (r *Service) addRecentEnds(ctx context.Context, k *keptJobs, statusTime time.Duration) error {
 	for _, generation := range r.generations() {
-		err := r.eachRecentEnd(ctx, generation, r.partLog.Topic.Settings().Retention, stop, func(ends []recentEnd) bool {
+		err := r.eachRecentEnd(ctx, generation, statusTime, k.end, func(ends []recentEnd) bool {
 			for _, e := range ends {
-				for offset := e.base; offset < e.end && uint64(len(kept)) <= most; offset++ {
-					kept = append(kept, offset)
-				}
+				k.keep(e.base, e.end)
 			}
-			return uint64(len(kept)) <= most
+			return k.few()
 		})
 		if err != nil {
-			return nil, false, err
+			return err
 		}
 	}
-	slices.Sort(kept)
-	return kept, uint64(len(kept)) <= most, nil
+	return nil
 }

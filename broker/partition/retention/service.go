@@ -93,12 +93,11 @@ type Queue struct {
 // Retains reports whether the setting retain is on for the queue, as it is by default.
 func (q Queue) Retains() bool { return settingrules.Retains(q.ShareMark, q.Spec) }
 
-// OldestNeeded is the oldest offset that the queue needs, settled or not.
-func (q Queue) OldestNeeded() uint64 { return min(q.Machine.Floor(), q.oldestReread()) }
-
-// oldestReread is the offset from which the queue may read settled messages again: the parts of a batch for its
+// OldestNeeded is the oldest offset that the queue needs. It may read settled messages again: the parts of a batch for its
 // callback, or the history that a rewind will replay.
-func (q Queue) oldestReread() uint64 { return min(q.Flows.Batches.Oldest(), q.ReplayFrom) }
+func (q Queue) OldestNeeded() uint64 {
+	return min(q.Machine.Floor(), q.Flows.Batches.Oldest(), q.ReplayFrom)
+}
 
 // Service applies retention and trims to one partition. It is safe for concurrent use.
 type Service struct {
@@ -114,6 +113,9 @@ type Service struct {
 
 	TrimPending atomic.Bool // the segments of the last TRIM record may still exist
 	held        atomic.Pointer[Hold]
+
+	keptForQueue atomic.Bool
+	thinnedOut   atomic.Uint64 // the end of the last thinning, less the messages that it has kept
 
 	pruneTo, prunedTo atomic.Uint64 // indexes; see AwaitPruning
 

@@ -210,7 +210,7 @@ func seek(log *storage.Log, m *protocol.Subscribe, leader *LogState) (c storage.
 	trial := c // or a read error would end this subscription and every following one
 	section, err := log.Next(&trial, math.MaxUint64, 1)
 	section.Release()
-	return c, err == nil && log.Damaged() == 0 && log.LastBegin() <= leader.Index
+	return c, err == nil && log.Damaged() == 0 && log.LastBegin() <= leader.Index && start >= log.Thinned()
 }
 
 // following is the subscriptions of a session that asked for a follower. The session's mu guards it.
@@ -342,14 +342,16 @@ func (r *Reading) Visible() storage.End { return r.view.Log().Visible() }
 // subscribe again, whenever the replica might not deliver what the leader would: it has fallen behind or ended, the
 // leader has removed the offset, the read fails, or a transaction has begun.
 func (r *Reading) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	if r.unfit.Load() || r.view.Ended() || max(c.Offset, r.from) < min(r.start.Load(), stop) {
+	from := max(c.Offset, r.from)
+	if r.unfit.Load() || r.view.Ended() || from < min(r.start.Load(), stop) {
 		return storage.Section{}, errReplicaUnfit
 	}
 	section, err := r.view.Log().Next(c, stop, size)
 	if err != nil {
 		return section, errReplicaUnfit
 	}
-	if r.view.Log().LastBegin() > r.index { // only the leader knows the outcome of a transaction
+	// Only the leader knows the outcome of a transaction, and tells a reader of the gaps that retention has left.
+	if log := r.view.Log(); log.LastBegin() > r.index || from < min(log.Thinned(), stop) {
 		section.Release()
 		return storage.Section{}, errReplicaUnfit
 	}

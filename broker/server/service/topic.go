@@ -132,7 +132,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 	if len(m.Items) == 0 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s of topic %s without a partition", c.opcode, t.Name())}
 	}
-	reply, history := &protocol.OffsetsReply{}, c.flags&protocol.OffsetsHistory != 0
+	reply := &protocol.OffsetsReply{}
 	for _, q := range m.Items {
 		a := protocol.PartitionOffsets{Partition: q.Partition}
 		p, err := t.Partition(q.Partition)
@@ -143,7 +143,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 			a.Status = code.Of(err).Code
 		} else {
 			i := p.PartLog().Info()
-			a.Start, a.End, a.Durable, a.Epoch = p.Reader().Stretch(history).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch
+			a.Start, a.End, a.Durable, a.Epoch = c.stretch(p, 0).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch
 		}
 		reply.Items = append(reply.Items, a)
 	}
@@ -154,7 +154,7 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 // includes the archive. It ends before the first open transaction, unless the request has one of the flags in
 // uncommitted.
 func (c *call) stretch(p *broker.Partition, uncommitted uint16) reading.Stretch {
-	stretch := p.Reader().Stretch(c.flags&protocol.OffsetsHistory != 0)
+	stretch := reading.OfStream(p.Reader().Stretch(c.flags&protocol.OffsetsHistory != 0))
 	if c.flags&uncommitted != 0 {
 		return reading.Uncommitted(stretch)
 	}

@@ -35,6 +35,10 @@ type Scan struct {
 	Archive   bool   // it includes the archive
 	Final     bool   // the cluster was healthy
 	Entries   []Entry
+
+	// StoredFrom is the oldest offset that a queue could use just before the scan, or nil. Readers start later if retention
+	// has removed the messages around old jobs.
+	StoredFrom *uint64
 }
 
 // has reports whether the scan got an offset.
@@ -195,15 +199,18 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 		expired := isOldest && c.mayExpire(messages[i:], scan.End, unsettled)
 		compacted := !unsettled && c.mayBeCompacted(messages[i:], scan.End)
 		thinned := c.thins() && m.acked <= scan.End && c.retainedSince(m)+c.Retention <= scan.End+c.Slack
-		c.Require(isOldest && trimmed || expired || compacted || thinned, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
+		mayBeStored := scan.StoredFrom != nil && m.Address.Offset >= *scan.StoredFrom
+		onlyForQueue := c.thins() && !scan.Archive && isOldest && mayBeStored && m.earliest+c.Retention <= scan.End+c.Slack
+		c.Require(isOldest && trimmed || expired || compacted || thinned || onlyForQueue, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
 		mayLeave := trimmed || c.mayOverflowArchive(messages, i, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
 		c.Require(!archived || mayLeave, "archive/complete", "message %d at %v is neither in the log nor in the archive at %v", m.Number, m.Address, scan.End)
 	}
 }
 
-// retainedSince returns when the retention of a message begins at the earliest. With retain, that is when its job ends.
+// retainedSince returns when the retention of a message begins at the earliest. With retain, that is when its job ends,
+// unless a disk is full.
 func (c *cleanupCheck) retainedSince(m *placed) time.Duration {
-	if c.Retain && m.acked != Never {
+	if c.Retain && m.acked != Never && !c.Had("disk_full") {
 		return max(m.earliest, m.acked-c.Slack)
 	}
 	return m.earliest
@@ -211,8 +218,7 @@ func (c *cleanupCheck) retainedSince(m *placed) time.Duration {
 
 // thins reports whether settled messages that are past the retention can be removed from behind an unsettled one.
 func (c *cleanupCheck) thins() bool {
-	onlyDeleted := !c.Compacts || slices.ContainsFunc(c.Earlier, func(s CleanupSettings) bool { return !s.Compacts })
-	return onlyDeleted && !c.Archive && c.Retention > 0 && c.HasQueue && c.Retain && !c.Interest
+	return c.Deletes && c.Retention > 0 && c.HasQueue && (c.Retain || c.Interest || c.DeadExpired)
 }
 
 // mayExpire reports whether retention may have removed the first of the messages by t. If it is not known to be needed
@@ -329,7 +335,7 @@ func (c *cleanupCheck) checkReturns(scan *Scan) {
 	}
 	for _, e := range scan.Entries {
 		// A new leader may not have copied the latest compaction.
-		mayReturn := (c.Compacts || c.thins()) && !c.Standalone && e.Offset >= earlier.LogStart
+		mayReturn := !c.Standalone && (c.thins() || c.Compacts && e.Offset >= earlier.LogStart)
 		c.Require(!earlier.lacks(e.Offset) || mayReturn, "cleanup/return", "%v was gone at %v, and back at %v", e.Address, earlier.End, scan.Start)
 		keepsOrder := c.Compacts && !c.thins() // thinning spares an unsettled message
 		c.Require(!keepsOrder || e.Offset >= deletedAt[c.Sends[e.Number].Key], "compaction/tombstone", "%v has outlasted the tombstone of its key", e.Address)

@@ -168,6 +168,12 @@ func (w *cleanup) scan(ctx context.Context, scan *model.Scan, fromFollower bool)
 	}
 	end := ends[0].End
 	scan.LogStart = ends[0].Start
+	info, err := w.scanner.DescribeTopic(ctx, w.topic)
+	if err != nil {
+		return err
+	}
+	scan.StoredFrom = &info.Partitions[scan.Partition].Start
+	w.reachIf(*scan.StoredFrom < scan.LogStart && !scan.Archive, "scan of a thinned log")
 	if ends[0].Start == end && !scan.Archive { // an end before the start is out of range
 		scan.Call, scan.Until = model.Call{Start: w.Now(), End: w.Now(), Outcome: model.Done}, end
 	} else {
@@ -179,7 +185,6 @@ func (w *cleanup) scan(ctx context.Context, scan *model.Scan, fromFollower bool)
 		w.reachIf(first > 0, "scan of a log without its start")
 		gaps := last-first >= uint64(len(scan.Entries))
 		w.reachIf(gaps, "scan of a log with gaps")
-		w.reachIf(gaps && !w.history.Compacts && !w.changesSettings() && !scan.Archive, "scan of a thinned log")
 		w.reachIf(scan.Archive && first < ends[0].Start, "scan of an archive")
 	}
 	w.locked(func() { w.history.Scans = append(w.history.Scans, scan) })

@@ -28,6 +28,7 @@ type KeptTopic struct {
 	transactional *client.TransactionalProducer // nil until the first transaction
 	history       model.Kept
 	values        [][]byte // by number
+	onceHeld      []uint64 // the offsets of the jobs that a queue has held, ascending
 }
 
 // NewKeptTopic creates a topic. Each setting is a name and a value, written as on the command line.
@@ -208,7 +209,12 @@ func (t *KeptTopic) Verify(ctx context.Context) (read []model.Entry, err error) 
 		if err := t.requireStable(ctx); err != nil {
 			return err
 		}
-		return t.ReadAll(ctx, t.Topic, func(r *client.Record) { read = append(read, t.entryOf(r)) })
+		if err := t.ReadAll(ctx, t.Topic, func(r *client.Record) { read = append(read, t.entryOf(r)) }); err != nil {
+			return err
+		}
+		held, err := t.readHeldBefore(ctx, read)
+		read = append(held, read...)
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -216,6 +222,26 @@ func (t *KeptTopic) Verify(ctx context.Context) (read []model.Entry, err error) 
 	t.env.Note(t.Name, "reads%s", offsetRanges(read))
 	t.env.Report(t.history.Check(read))
 	return read, nil
+}
+
+// readHeldBefore reads the held jobs that precede what a reader got from the start. After a thinning, they can be read
+// only at their addresses.
+func (t *KeptTopic) readHeldBefore(ctx context.Context, read []model.Entry) (held []model.Entry, err error) {
+	for _, offset := range t.onceHeld {
+		if len(read) > 0 && offset >= read[0].Offset {
+			break
+		}
+		for r, err := range t.Read(ctx, t.Topic, client.From(protocol.At(offset)), client.Until(protocol.At(offset+1))) {
+			if errors.Is(err, protocol.OffsetOutOfRange) {
+				break
+			}
+			if err != nil {
+				return nil, err
+			}
+			held = append(held, t.entryOf(r))
+		}
+	}
+	return held, nil
 }
 
 // requireStable returns an error while a transaction holds back readers. Its end reaches the partition after its answer.

@@ -97,7 +97,9 @@ func (q *KeptQueue) Hold(ctx context.Context) error {
 	if err := t.Transact(ctx, []string{HeldKey}, 100, true); err != nil {
 		return err
 	}
-	t.history.Messages[len(t.history.Messages)-1].Held = true
+	held := t.history.Messages[len(t.history.Messages)-1]
+	held.Held = true
+	t.onceHeld = append(t.onceHeld, held.Offset)
 	return nil
 }
 
