@@ -32,7 +32,7 @@ const firstSegment = "00000000000000000000-"
 
 const day = 24 * 3600 * second
 
-func newSnoozedAmongFinished(t *testing.T) *snoozedAmongFinished {
+func newSnoozedAmongFinished(t *testing.T, changes ...func(*Options)) *snoozedAmongFinished {
 	k := &snoozedAmongFinished{disk: vfs.NewMem(), rewriting: make(chan struct{}, 1)}
 	o := at(vfs.Fault(k.disk, func(op vfs.Op) error {
 		if op.Kind == vfs.OpCreate && strings.HasPrefix(path.Base(op.Name), firstSegment) && k.slowRewrite.Swap(false) {
@@ -41,6 +41,9 @@ func newSnoozedAmongFinished(t *testing.T) *snoozedAmongFinished {
 		}
 		return nil
 	}), &k.clock)
+	for _, change := range changes {
+		change(&o)
+	}
 	k.b = open(t, o)
 	k.p = small(t, k.b, time.Hour, 0)
 	w, _ := consume(t, k.p, group("g", uint64(protocol.SettingRetain), 1), 1)
@@ -163,6 +166,17 @@ func TestNothingButANeedStopsAThinning(t *testing.T) {
 			require.Equal(t, k.p.PartLog().Visible().Offset, k.p.PartLog().StreamStart(), name)
 		})
 	}
+}
+
+func TestACompactedTopicIsNotThinnedDuringAHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t, func(o *Options) { o.UpgradeHold = "0.10.0" })
+		both := uint64(protocol.CleanupCompact | protocol.CleanupDelete)
+		_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: both}})
+		require.NoError(t, err)
+		k.age(t)
+		require.Equal(t, 90, k.finishedJobs(t))
+	})
 }
 
 func TestAFinishedJobKeepsOnlyItselfForItsStatus(t *testing.T) {

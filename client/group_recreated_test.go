@@ -191,7 +191,7 @@ func TestGroupMemberDropsItsStateForAnotherDataDirectory(t *testing.T) {
 		}
 		now, err := d.Committed(within(t), "g", "t")
 		require.NoError(t, err)
-		require.Equal(t, protocol.NoStop, now[0].Committed, "the other member has committed nothing")
+		require.Zero(t, now[0].Committed, "the other member has committed nothing since its start")
 	})
 }
 

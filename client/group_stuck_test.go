@@ -73,7 +73,7 @@ func TestGroupStopsAtTheStopAtOffsets(t *testing.T) {
 		require.Equal(t, map[uint32]uint64{0: 4, 2: 10}, seen, "those behind the list have no end")
 		at, err := c.Committed(within(t), "g", "t")
 		require.NoError(t, err)
-		require.Equal(t, []uint64{4, protocol.NoStop, 10}, []uint64{at[0].Committed, at[1].Committed, at[2].Committed})
+		require.Equal(t, []uint64{4, 0, 10}, []uint64{at[0].Committed, at[1].Committed, at[2].Committed})
 	})
 }
 

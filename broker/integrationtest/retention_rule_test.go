@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
@@ -188,21 +187,6 @@ func TestAReaderThatAThinningOvertakesIsTold(t *testing.T) {
 	})
 }
 
-func TestACompactedTopicIsNotThinnedDuringAHold(t *testing.T) {
-	const retention, messages = 2 * round, 8
-	for hold, want := range map[string]int{"": 1, "0.10.0": messages} {
-		o := clustertest.Options{Nodes: 1, Broker: func(o *broker.Options) { o.UpgradeHold = hold }}
-		onClusterWith(t, o, []client.TopicOption{client.TopicRetention(retention)}, func(s *site) {
-			s.alter(protocol.SettingCleanup, uint64(protocol.CleanupCompact|protocol.CleanupDelete))
-			q := s.queue()
-			s.sendVersions(0, messages)
-			s.finishAllBut(q, messages, 1)
-			testenv.Sleep(10 * retention)
-			require.Len(s, s.storedValues(), want, "hold %q", hold)
-		})
-	}
-}
-
 func TestAQueueWithoutRetainReportsWhatAThinningTakes(t *testing.T) {
 	const retention, messages = 2 * round, 8
 	onClusterWith(t, clustertest.Options{Nodes: 1}, []client.TopicOption{client.TopicRetention(retention)}, func(s *site) {
@@ -275,6 +259,21 @@ func TestAGroupLearnsWhatItMissesWhereItHasReadNothing(t *testing.T) {
 		_, err := s.cl.TrimTopic(s.Context(), "t", 1, protocol.End, false)
 		require.NoError(s, err)
 		require.Contains(s, s.diagnosisOfGroup("ledger"), "7")
+		s.send(client.Message{Value: []byte("new"), Partition: client.Partition(1)})
+		require.Equal(s, []string{"1: 0 to 7"}, s.missedByGroup("ledger"))
+	})
+}
+
+func TestAGroupLearnsWhatItMissesInAPartitionThatWasAdded(t *testing.T) {
+	onClusterWith(t, clustertest.Options{Nodes: 1}, nil, func(s *site) {
+		s.send(client.Message{Value: []byte("new")})
+		require.Empty(s, s.missedByGroup("ledger"))
+		s.alter(protocol.SettingPartitions, 2)
+		for range 7 {
+			s.send(client.Message{Partition: client.Partition(1)})
+		}
+		_, err := s.cl.TrimTopic(s.Context(), "t", 1, protocol.End, false)
+		require.NoError(s, err)
 		s.send(client.Message{Value: []byte("new"), Partition: client.Partition(1)})
 		require.Equal(s, []string{"1: 0 to 7"}, s.missedByGroup("ledger"))
 	})

@@ -81,15 +81,11 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 
 // own appends the OWNER record r, which gives the partition to a member or to nobody, and returns its log index. late
 // says that the partition was added after the group began to read the topic. A group without a position there is then
-// given the partition's start, so that it does not miss the first messages. A record for nobody does that too: it is the
+// given the offset 0, so that it gets the first messages or learns of their loss. So does a record for nobody: it is the
 // partition's first if the grant before it has failed, and a later coordinator cannot tell that such a partition is late.
 func own(p *broker.Partition, r *protocol.OwnerRecord, late bool) (index uint64, err error) {
 	if late && p.Groups().State(r.Group).Committed == offset.None {
-		start, err := p.Reader().Stream().Resolve(protocol.Start)
-		if err != nil {
-			return 0, err
-		}
-		return p.Groups().Begin(r, start)
+		return p.Groups().Begin(r, 0)
 	}
 	index, _, err = p.Groups().Reposition(r, nil)
 	return index, err
