@@ -198,6 +198,8 @@ func TestAQueueWithoutRetainReportsWhatAThinningTakes(t *testing.T) {
 		s.finishAllBut(q, messages, 1)
 		testenv.Sleep(10 * retention)
 		require.Equal(s, []string{"0"}, s.storedValues())
+		s.queueOf(s.cl, "created-afterwards")
+		testenv.Sleep(2 * round)
 		require.EqualValues(s, messages-1, s.Nodes[0].Broker.Runtime().Counts.ExpiredRetention.Load())
 	})
 }

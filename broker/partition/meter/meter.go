@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Meter counts what happens to the messages of one queue in one partition, so that its diagnosis can describe the last
@@ -155,8 +156,7 @@ func (q *Queue) countExpired(items []protocol.Settled) {
 		switch it.Verb {
 		case protocol.SettledExpired:
 			expired = !q.compacted(it) && !queue.Withdrawn(it.Reason)
-			// A thinning has removed jobs of a queue without retain.
-			if q.compacted(it) && it.Reason == "" && it.Base < q.Log.Thinned() {
+			if q.lostToThinning(it) {
 				q.Log.Node.Counts.ExpiredRetention.Add(uint64(it.Records))
 				q.CountRetention(uint64(it.Records))
 			}
@@ -170,6 +170,13 @@ func (q *Queue) countExpired(items []protocol.Settled) {
 			q.Meter.current.expired += uint64(it.Records)
 		}
 	}
+}
+
+// lostToThinning reports whether an expiry stands for jobs that a thinning has removed. A queue with retain loses none. It
+// meets such gaps only if it was created or rewound afterwards.
+func (q *Queue) lostToThinning(it *protocol.Settled) bool {
+	isGap := it.Base < q.Log.Thinned() && it.Reason == "" && q.compacted(it)
+	return isGap && !settingrules.Retains(q.Log.Topic.ShareMark(q.Machine.Generation()), q.Spec)
 }
 
 // ReasonDamaged is the reason of messages that die because they cannot be read.

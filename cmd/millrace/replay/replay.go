@@ -319,7 +319,7 @@ func (r *replay) resolve(ctx context.Context) error {
 				return e
 			}
 		}
-		first, end := max(from[i].Offset, from[i].Start), min(to[i].Offset, to[i].End)
+		first, end := from[i].Offset, min(to[i].Offset, to[i].End)
 		r.facts.Partitions = append(r.facts.Partitions, &offsetRange{Partition: from[i].Partition, From: first, To: max(first, end)})
 	}
 	r.to, r.topicID = uint32(len(info.Partitions)), info.ID
