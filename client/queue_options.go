@@ -217,7 +217,7 @@ func Fair() QueueOption { return setting(protocol.SettingFair, 1) }
 // KeyInFlight limits the messages of one key that are leased or retrying at a time; 0 means no limit.
 func KeyInFlight(n int) QueueOption { return countSetting(protocol.SettingKeyInFlight, n) }
 
-// Latest lets a message replace the older ready messages of its key. Add Ordered to keep it from starting while an older
+// Latest lets a message replace the older waiting messages of its key. Add Ordered to keep it from starting while an older
 // one is running.
 func Latest() QueueOption { return setting(protocol.SettingLatest, 1) }
 

@@ -44,9 +44,10 @@ func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop
 
 // AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
 func (c *Config) AttemptLimit(own uint16) uint16 {
-	// Such a queue never skips a message of a key, and no publisher may change that.
-	allowsNoGaps := c.Ordered && c.MaxAttempts == 0
-	if own == 0 || allowsNoGaps || c.LastStop {
+	// These queues make a promise to their workers, which no publisher may break.
+	neverRepeats := c.MaxAttempts == 1
+	neverSkips := c.Ordered && c.MaxAttempts == 0
+	if own == 0 || neverRepeats || neverSkips || c.LastStop {
 		return c.MaxAttempts
 	}
 	return own

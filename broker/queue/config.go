@@ -27,7 +27,7 @@ type Config struct {
 	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 
 	Fair        bool          // keys take turns
-	Latest      bool          // a message replaces the older ready messages of its key
+	Latest      bool          // a message replaces the older ready and retrying messages of its key
 	KeyInFlight int32         // limit on the leased, retrying or dying messages of a key; 0 = none
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
 	KeyInterval time.Duration // the time between two deliveries of a key, apart from a short burst; 0 = no rate

@@ -25,3 +25,8 @@ func TestAQueueOfDeadLettersRetriesWithoutALimitAndWithABackoff(t *testing.T) {
 	require.Zero(t, ConfigOf("t.dlq", withoutBackoff(0)).BackoffMin, "no limit was taken away")
 	require.Zero(t, ConfigOf("t", withoutBackoff(5)).BackoffMin)
 }
+
+func TestAMessageCannotMakeAQueueWithOneAttemptRepeatIt(t *testing.T) {
+	require.EqualValues(t, 1, new(Config{MaxAttempts: 1}).AttemptLimit(4))
+	require.EqualValues(t, 4, new(Config{MaxAttempts: 2}).AttemptLimit(4))
+}

@@ -17,5 +17,7 @@
 // chunks of 4,096 offsets. A lease, a retry delay or a pending dead letter is one object, a hold, for a range of
 // messages. Lanes take at most three bits per offset, and the messages that wait for a key are ranges.
 //
+// A message leaves a queue only through exit, which takes a Cause.
+//
 // At all times accepted = ready + leased + retrying + acked + dead + expired, and each of these is a counter.
 package queue

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"cmp"
+	"math"
 	"slices"
 )
 
@@ -52,3 +53,6 @@ func (q *Queue) holdsByOffset() []*hold {
 	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
 	return list
 }
+
+// FreeKeptKeys acts as if the handlers of all cancelled, purged and removed messages had ended.
+func (q *Queue) FreeKeptKeys() { q.endDueRevocations(math.MaxInt64, math.MaxInt) }

@@ -34,6 +34,9 @@ type keyTracker struct {
 	search    *preferredSearch        // the queue's; may be nil
 	rates     *keyRates               // nil without Config.KeyInterval
 	ahead     *keysAhead              // nil until a batch reads a key
+	revoked   revocations
+
+	held map[uint64][]heldMessage // by hash; empty without Config.Latest
 
 	lenders      map[uint64]bool // the messages in locks that lend their keys; may be nil
 	loansChecked bool            // leasing has found no further message that can borrow a key
@@ -94,7 +97,7 @@ func (q *Queue) HoldsKeysBack() bool { return q.LimitsKeys() || q.c.KeyInterval 
 // waited for a key becomes leasable, and later lease calls read the keys again under the new rules. The recent
 // deliveries of each key are kept, unless the rate has changed.
 func (q *Queue) resetKeys(rules keyRules) {
-	rates := q.rates()
+	rates, revoked := q.rates(), q.revoked()
 	q.setSearch(nil)
 	if q.tracker != nil {
 		q.offerAll()
@@ -103,6 +106,7 @@ func (q *Queue) resetKeys(rules keyRules) {
 	if rules != (keyRules{}) {
 		q.tracker = newKeyTracker(rules)
 		q.setRates(rates)
+		q.inheritRevoked(revoked)
 		q.forgetHeldKeys()
 	}
 }
@@ -132,6 +136,7 @@ func (o *keyTracker) shrinkAfterBacklog() {
 func (o *keyTracker) reallocate() {
 	o.keys = maps.Collect(maps.All(o.keys))
 	o.locks = maps.Collect(maps.All(o.locks))
+	o.held = maps.Collect(maps.All(o.held))
 	o.offered = maps.Collect(maps.All(o.offered))
 	o.chunks = maps.Collect(maps.All(o.chunks))
 	o.mostEntries = o.entries()
@@ -150,9 +155,13 @@ func (o *keyTracker) key(hash uint64) *keyState {
 // lock records that the message at offset is leased, retrying or dying, and so counts toward the limit of its key. It
 // does nothing if the message is recorded already, or if the queue's rules do not need to know.
 func (o *keyTracker) lock(offset, hash uint64) {
-	if _, twice := o.locks[offset]; !twice && o.locksKeys() {
-		o.locks[offset] = hash
-		o.key(hash).locks++
+	if _, twice := o.locks[offset]; twice || !o.locksKeys() {
+		return
+	}
+	o.locks[offset] = hash
+	o.key(hash).locks++
+	if o.latest {
+		o.held[hash] = append(o.held[hash], heldMessage{arrival: arrival{offset: offset}})
 	}
 }
 
@@ -304,13 +313,8 @@ func (q *Queue) unlock(base, end uint64) {
 			k.locks--
 			tracker.updateLoans(offset, k)
 			k.forget(offset, offset+1)
-			// A scheduler chooses the next message itself when prune tells it of the change. To offer is to make a
-			// waiting message leasable.
-			if tracker.scheduler != nil {
-				tracker.prune(hash, k)
-			} else if k.locks == 0 {
-				q.offerFirst(hash, k)
-			}
+			tracker.forgetHeld(hash, offset)
+			q.serveNext(hash, k)
 			continue
 		}
 		if hash, offered := tracker.offered[offset]; offered {
@@ -319,6 +323,16 @@ func (q *Queue) unlock(base, end uint64) {
 				q.offerFirst(hash, k)
 			}
 		}
+	}
+}
+
+// serveNext is called when a key has lost one of its locks. A scheduler chooses the next message itself when prune tells
+// it of the change. Without one, a free key's waiting messages are offered, which makes them leasable.
+func (q *Queue) serveNext(hash uint64, k *keyState) {
+	if q.tracker.scheduler != nil {
+		q.tracker.prune(hash, k)
+	} else if k.locks == 0 {
+		q.offerFirst(hash, k)
 	}
 }
 

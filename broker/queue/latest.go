@@ -60,7 +60,8 @@ func (g *leaseCall) exemptEnd(offset uint64) uint64 {
 
 // noteArrival records a message that has just joined its wait list in a queue with Config.Latest. It updates the key's
 // quiet period and its newest messages. If the key may now have a replaced message, it is listed for supersede.
-func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
+func (o *keyTracker) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
+	s := o.scheduler
 	offset, at, published := p.base, g.now, uint64(1)
 	if g.Arrival != nil {
 		at, published = g.Arrival(offset)
@@ -85,6 +86,9 @@ func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *pi
 	// types, because replacement would otherwise read it again and again.
 	if published != 0 || k.typed {
 		k.rank(g, a)
+	}
+	if k.locks > 0 {
+		o.replaceHeld(g, hash, a)
 	}
 	// A redriven message must be checked before its first attempt. One that has already run was checked then.
 	if a.redriven() && g.CheckRedrives && p.attempts == 0 {
@@ -239,7 +243,7 @@ func (q *Queue) supersede(g *leaseCall) bool {
 			return false
 		}
 	}
-	return true
+	return q.supersedeRetries(g)
 }
 
 // supersedeKey discards the waiting messages of one key that newer ones have replaced. It returns false if the limits

@@ -52,14 +52,18 @@ func (o *keyTracker) bytes() int64 {
 		perKey += arrivalBytes
 	}
 	entries := int64(len(o.locks) + len(o.offered) + len(o.keyRanges) + len(o.lenders))
+	if o.latest {
+		entries += int64(len(o.held) + len(o.locks)) // a heldMessage takes as much as an entry
+	}
 	waiting := int64(o.lists)*listBytes + int64(o.ranges)*waitRangeBytes + int64(len(o.chunks))*chunkBytes
 	if o.scheduler != nil {
 		waiting += int64(len(o.scheduler.unchecked)) * checkBytes
+		entries += int64(len(o.scheduler.replacedBy))
 	}
 	if o.ahead != nil {
 		waiting += keysAheadBytes
 	}
-	return int64(len(o.keys))*perKey + waiting + entries*entryBytes + o.search.bytes() + o.rates.bytes()
+	return int64(len(o.keys))*perKey + waiting + entries*entryBytes + o.search.bytes() + o.rates.bytes() + o.revoked.bytes()
 }
 
 // SetKeyMemory sets the value of Memory.Keys at which the queue stops reading the keys of its backlog; initially, and

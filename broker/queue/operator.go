@@ -31,6 +31,19 @@ func (q *Queue) Reject(offset uint64, reason string, rec *protocol.SettleRecord)
 	return q.settleOne(offset, stateReady|stateDelay, s, rec)
 }
 
+// RejectRange is Reject for the messages [base, end).
+//
+// Bounds: as Expire.
+func (q *Queue) RejectRange(base, end uint64, reason string, rec *protocol.SettleRecord) (next uint64) {
+	return q.sweep(base, end, stateReady|stateDelay, rec, func(p *piece) {
+		s := protocol.Settled{Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts}
+		q.markDead(&s, ReasonRejected+reason)
+		q.detach(p)
+		q.transition(&s, p)
+		appendItem(rec, &s)
+	})
+}
+
 // Discard counts a ready or retrying message as expired, without a dead letter. It returns false if the message is in
 // another state.
 func (q *Queue) Discard(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {

@@ -33,6 +33,8 @@ type piece struct {
 	since     int64  // lease: when it was granted, ns
 	holder    string // lease: the consumer's display name
 	consumer  uint64 // lease: the consumer's id
+	lease     uint64 // lease: its id
+	due       int64  // lease: when it ends, ns
 	attempts  uint16
 	lane      protocol.Lane
 	state     pieceState
@@ -137,6 +139,7 @@ func (h *hold) piece(base, end uint64) piece {
 	p := piece{base: base, end: end, hold: h, lane: h.lane, attempts: h.attempts, state: stateLease << h.kind}
 	if h.kind == holdLease {
 		p.since, p.holder, p.consumer = h.since, h.consumer.holder, h.consumer.id
+		p.lease, p.due = h.id, h.due
 	}
 	return p
 }
@@ -171,21 +174,18 @@ func (q *Queue) detach(p *piece) {
 // the counts. A released message is ready again, a failed or snoozed one waits for its retry, and a dying one for its
 // dead letter. Acked, dead and expired messages are settled.
 func (q *Queue) transition(s *protocol.Settled, p *piece) {
-	n := p.end - p.base
+	if cause := CauseOf(s); cause != 0 {
+		q.exit(cause, p)
+		return
+	}
+	q.scheduler().noteReturned(p.base, p.end)
 	switch s.Verb {
-	case protocol.SettledAcked:
-		q.acked += n
-	case protocol.SettledDead:
-		q.dead += n
-	case protocol.SettledExpired:
-		q.countExpired(s, n)
 	case protocol.SettledDying:
 		q.advanceCursor(p.lane, p.base, p.end)
 		if q.tracker != nil && p.state&stateReady != 0 {
 			q.unlock(p.base, p.end) // a dying message no longer waits for its key
 		}
 		q.startDying(s, p)
-		return
 	case protocol.SettledReleased:
 		// The released lease was one that reclaimed the message. Its claim ends, so that a repeated release does not refund
 		// a second attempt.
@@ -193,11 +193,9 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 			q.endClaims(p)
 		}
 		q.requeue(p.lane, p.base, p.end, s.Attempts)
-		return
 	case protocol.SettledSnoozed:
 		q.endClaims(p)
 		q.startBackoff(s, p)
-		return
 	case protocol.SettledRetry, protocol.SettledLost:
 		q.recordFailure(p, s)
 		// Without a time for the retry, the message is ready again at once.
@@ -206,13 +204,7 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 		} else {
 			q.startBackoff(s, p)
 		}
-		return
 	}
-	// The message is acked, dead or expired. Even a first attempt may have a history, if an earlier one was refunded.
-	if len(q.history) > 0 {
-		q.forgetFailures(p.base, p.end)
-	}
-	q.markSettled(p.base, p.end)
 }
 
 // appendItem appends s to rec, merging it into the last item if it continues that item. Items that create a delay or a

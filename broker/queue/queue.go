@@ -143,7 +143,8 @@ func (q *Queue) Counts() protocol.QueueCounts {
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
 func (q *Queue) Next() int64 {
 	rates := q.rates()
-	return min(q.deadlines.next(), q.delays.next(), q.scheduler().next(), rates.next(), rates.nextCommitCheck())
+	ofKeys := min(q.scheduler().next(), rates.next(), rates.nextCommitCheck(), q.revoked().timers.next())
+	return min(q.deadlines.next(), q.delays.next(), ofKeys)
 }
 
 // Extend makes the messages up to end available, after the partition has grown. They start as ready, except those that
@@ -171,34 +172,17 @@ func (q *Queue) Trim(start uint64) {
 	q.Extend(start)
 	for q.floor < start {
 		_, _, next := clipToChunk(q.floor, start)
-		if q.expireUntouched(q.floor, next) {
+		if q.exitUntouched(CauseRemoved, q.floor, next) {
 			continue
 		}
 		for _, p := range q.piecesIn(q.floor, next, stateUnsettled) {
 			q.detach(&p)
-			q.forgetFailures(p.base, p.end)
-			q.expired += p.end - p.base
-			q.markSettled(p.base, p.end)
+			q.exit(CauseRemoved, &p)
 		}
 		if q.floor < next {
 			panic("queue: a trim did not raise the floor")
 		}
 	}
-}
-
-// expireUntouched counts [base, end), a range within one chunk, as expired if the whole chunk is fresh. With mixed lanes,
-// that is far cheaper than a piece for each range.
-func (q *Queue) expireUntouched(base, end uint64) bool {
-	if q.chunkOf(base) != nil || len(q.piecesIn(base, end, stateHeld)) > 0 {
-		return false
-	}
-	for lane := range protocol.Lanes {
-		q.lanes[lane].fresh -= q.countInLane(lane, base, end)
-	}
-	q.ready -= end - base
-	q.expired += end - base
-	q.markSettled(base, end)
-	return true
 }
 
 // Shrink releases memory that is kept for reuse, so that a broker can have many idle queues. If every message is

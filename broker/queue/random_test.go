@@ -502,6 +502,7 @@ func (r *modelCheck) purge() {
 	end, before := min(r.m.end(), r.q.Floor()+r.Uint64N(40)), r.q.Counts()
 	var rec protocol.SettleRecord
 	n := r.q.Purge(end, r.now, &rec)
+	r.q.FreeKeptKeys()
 	r.apply(&rec, func(x *modelMessage, s *protocol.Settled) bool {
 		return x.state < protocol.StateAcked && (s.Verb == protocol.SettledDead) == x.dying &&
 			(s.Lease != 0) == (x.state == protocol.StateLeased)
@@ -553,6 +554,7 @@ func (r *modelCheck) buryOrTrim() {
 	}
 	start := min(r.m.end(), r.m.floor+r.Uint64N(10))
 	r.q.Trim(start)
+	r.q.FreeKeptKeys()
 	r.record(func(q *Queue) { q.Trim(start) })
 	for o := r.m.floor; o < start; o++ {
 		if x := r.m.at(o); x.state < protocol.StateAcked {

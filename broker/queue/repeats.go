@@ -3,8 +3,6 @@ package queue
 import (
 	"iter"
 	"sort"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // A repeat is a message that was already settled or dying when a rewind made it ready again. It has been processed
@@ -79,25 +77,25 @@ func (q *Queue) inheritRepeats(old *Queue, from, end uint64) {
 	}
 }
 
+// IsRepeat reports whether an unsettled message is a repeat.
+func (q *Queue) IsRepeat(offset uint64) bool {
+	repeat, _ := q.repeatAt(offset, offset+1)
+	return repeat
+}
+
 // WaitingRepeats counts the repeats in [base, end) that are ready or retrying.
 func (q *Queue) WaitingRepeats(base, end uint64) (count uint64) {
-	q.eachWaitingRepeat(base, end, func(p *piece) { count += p.end - p.base })
+	for first, next := range q.Repeats(base, end) {
+		for from, to := range q.rangesIn(first, next, stateReady|stateDelay) {
+			count += to - from
+		}
+	}
 	return count
 }
 
 // SkipRepeats settles the messages that WaitingRepeats counts. Like those of Skip they count as acked, and the owner logs the call.
 func (q *Queue) SkipRepeats(base, end uint64) {
-	q.eachWaitingRepeat(base, end, func(p *piece) {
-		q.detach(p)
-		q.transition(&protocol.Settled{Verb: protocol.SettledAcked}, p)
-		q.needRare().withdrawn.Skipped += p.end - p.base
-	})
-}
-
-// eachWaitingRepeat calls f for each piece of repeats in [base, end) that is ready or retrying.
-func (q *Queue) eachWaitingRepeat(base, end uint64, f func(*piece)) {
-	var unused protocol.SettleRecord
 	for first, next := range q.Repeats(base, end) {
-		q.sweep(first, next, stateReady|stateDelay, &unused, f)
+		q.exitWaiting(CauseSkipped, first, next)
 	}
 }

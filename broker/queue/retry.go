@@ -26,20 +26,21 @@ func (q *Queue) TickWithLimitReader(now int64, most int, limits LimitReader, rec
 	q.endDueDelays(now, most)
 	moreWaits := q.endKeyWaits(now, most)
 	moreRates := q.reviewRates(now, most)
+	moreKeys := q.endDueRevocations(now, most)
 	for ; q.deadlines.anyDue(now); most-- {
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
 		q.expireLease((*q.deadlines)[0], limits, now, rec)
 	}
-	return moreWaits || moreRates || q.delays.anyDue(now)
+	return moreWaits || moreRates || moreKeys || q.delays.anyDue(now)
 }
 
 // Shift moves the deadlines of leases and retry delays by the given ns after a clock step, so that their durations
 // are preserved.
 func (q *Queue) Shift(by int64) {
 	q.shiftKeyWaits(by)
-	for _, t := range []*timers{q.deadlines, q.delays} {
+	for _, t := range []*timers{q.deadlines, q.delays, q.revoked().timers} {
 		if t == nil {
 			continue
 		}
@@ -93,6 +94,7 @@ func (q *Queue) Disconnect(consumer uint64, now, grace, lastGrace int64) int {
 		h.due = min(h.due, addSaturating(now, wait))
 		q.deadlines.fix(h)
 	}
+	q.revoked().endBy(consumer, addSaturating(now, grace))
 	return q.InFlight(consumer)
 }
 
@@ -106,6 +108,7 @@ const minResumedLease = int64(5 * time.Second)
 // holds.
 func (q *Queue) Resume(consumer uint64, now int64, rec *protocol.SettleRecord) int {
 	rec.Generation = q.generation
+	q.revoked().endBy(consumer, math.MaxInt64)
 	for _, h := range q.leasesOf(consumer) {
 		before := h.deadline
 		q.setDeadline(h, max(before, addSaturating(now, min(q.c.Visibility, minResumedLease))))

@@ -35,6 +35,7 @@ func (p *Priorities) Rewind(old *Queue, from, end uint64, c Config) *Queue {
 	q.start = min(old.start, floor)
 	q.sequence = old.sequence
 	q.setRates(old.rates())
+	q.inheritRevoked(old.revoked())
 	q.acked, q.dead, q.expired = old.acked, old.dead, old.expired
 	q.needRare().withdrawn = old.Withdrawals()
 	q.rare.rewound.repeated = q.acked + q.dead + q.expired - (floor - q.start)

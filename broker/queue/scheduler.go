@@ -23,6 +23,9 @@ type keyScheduler struct {
 
 	unchecked map[uint64]uint64 // hashes by offset: the redriven messages that wait for CheckedRedrive
 
+	replacedBy map[uint64]uint64 // by offset: the newer messages that replace those which have been leased
+	toDiscard  []uint64          // offsets in replacedBy that may be waiting for another attempt
+
 	// The waits in timed are measured in ns since 1970 minus shift, so that a clock step changes no key.
 	shift int64
 	now   int64 // of the last Lease or Tick

@@ -20,7 +20,7 @@ func (q *Queue) available(lane protocol.Lane) uint64 {
 		return l.available()
 	}
 	n := uint64(s.counts[lane][listReady])
-	if len(s.outdated) > 0 { // another call must finish superseding
+	if len(s.outdated)+len(s.toDiscard) > 0 { // another call must finish superseding
 		n += uint64(s.counts[lane][listDebouncing] + s.counts[lane][listAtRate] + s.counts[lane][listBlocked])
 	}
 	if !q.listsFull(lane) {
@@ -200,7 +200,7 @@ func (q *Queue) enqueueByKey(g *leaseCall, p *piece) bool {
 	}
 	k := q.addToWaitList(p, hash)
 	if s.latest && hash != noKey {
-		s.noteArrival(g, k, hash, p)
+		q.tracker.noteArrival(g, k, hash, p)
 	}
 	s.reschedule(k)
 	return true

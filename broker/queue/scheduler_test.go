@@ -104,6 +104,7 @@ func TestLoneKeyUsesAllCreditUpToItsLimit(t *testing.T) {
 	require.Equal(t, KeyWaits{AtLimit: 2}, q.KeyWaits())
 	require.False(t, q.Relet(q.request(1), 4, q.now, new(protocol.LeaseRecord)))
 	require.True(t, q.Cancel(0, "", q.now, new(protocol.SettleRecord)))
+	q.FreeKeptKeys()
 	require.True(t, q.Relet(q.request(1), 5, q.now, new(protocol.LeaseRecord)))
 	require.Empty(t, q.take(1))
 }
@@ -133,7 +134,7 @@ func TestLatestKeepsTheLastChange(t *testing.T) {
 	require.Empty(t, q.take(9), "a newer one is running")
 	q.Cancel(5, "", q.now, new(protocol.SettleRecord))
 	q.end(protocol.SettleNack, 2)
-	require.Equal(t, []uint64{2}, q.take(9), "a cancelled message replaces nothing")
+	require.Empty(t, q.take(9), "a replaced message does not come back")
 }
 
 func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {

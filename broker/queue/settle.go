@@ -45,6 +45,9 @@ func (q *Queue) SettleWithLimits(consumer uint64, it *protocol.SettleItem, own A
 func (q *Queue) SettleWithLimitReader(consumer uint64, it *protocol.SettleItem, limits LimitReader, now int64, rec *protocol.SettleRecord) error {
 	h, err := q.leaseFor(consumer, it)
 	if err != nil {
+		if it.Verb != protocol.SettleExtend {
+			q.noteSettled(consumer, it.Lease, it.Base, it.Base+uint64(it.Records))
+		}
 		return err
 	}
 	s := protocol.Settled{Lease: it.Lease, Base: it.Base, Records: it.Records, Attempts: h.attempts, At: uint64(now)}
@@ -215,6 +218,7 @@ func (q *Queue) apply(s *protocol.Settled) {
 	}
 	if s.Verb == protocol.SettledExtended {
 		q.setDeadline(h, int64(s.At))
+		q.revoked().extend(h.id, int64(s.At))
 		return
 	}
 	base, end := h.nextRange(s.Base, s.End())
@@ -268,7 +272,7 @@ func (q *Queue) Expire(base, end uint64, now int64, rec *protocol.SettleRecord) 
 	stop := min(end, q.end)
 	for b, e := q.nextWindow(base, stop, stateReady|stateDelay); b < stop; b, e = q.nextWindow(e, stop, stateReady|stateDelay) {
 		// Expire the whole window at once if none of its messages needs a dead letter, and otherwise piece by piece.
-		if !q.c.DeadExpired && !q.owesAny(b, e) && len(rec.Items) < RecordItems && q.expireUntouched(b, e) {
+		if !q.c.DeadExpired && !q.owesAny(b, e) && len(rec.Items) < RecordItems && q.exitUntouched(CauseExpired, b, e) {
 			appendItem(rec, &protocol.Settled{Verb: protocol.SettledExpired, Base: b, Records: uint32(e - b), At: uint64(now)})
 		} else if next := q.sweep(b, e, stateReady|stateDelay, rec, expire); next < e {
 			return next

@@ -5,8 +5,6 @@ import (
 	"math"
 	"slices"
 	"sort"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // skip is a range of messages beyond the queue's end that are meant for another subscription, or were aborted.
@@ -29,22 +27,29 @@ func (q *Queue) Skip(base, end uint64) {
 	q.rare.skips = slices.Replace(list, first, last, skip{base, end})
 }
 
+// KeepOut settles the ready and retrying messages of [base, end), which the queue's filter does not take. They count as
+// acked. Those beyond End are passed to Skip. The owner logs the call.
+func (q *Queue) KeepOut(base, end uint64) {
+	q.exitWaiting(CauseFiltered, base, end)
+	q.Skip(base, end)
+}
+
 func (q *Queue) hasSkips() bool { return q.rare != nil && len(q.rare.skips) > 0 }
 
 // settleSkips is called when Extend has added messages. Those that Skip has named are acked at once, so that no
 // consumer gets them. A skipped range, or the part of one, that lies beyond the queue's end stays listed for a later
 // Extend.
 func (q *Queue) settleSkips() {
-	list, ackedBefore := q.rare.skips, q.acked
+	list := q.rare.skips
 	for len(list) > 0 && list[0].base < q.end {
 		s := &list[0]
-		n := min(s.end-s.base, q.end-s.base, math.MaxUint32)
-		q.applyUnleased(&protocol.Settled{Verb: protocol.SettledAcked, Base: s.base, Records: uint32(n)})
-		if s.base += n; s.base == s.end {
+		end := min(s.end, q.end)
+		q.exitWaiting(CauseSkipped, s.base, end)
+		s.base = end
+		if s.base == s.end {
 			list = list[1:]
 		}
 	}
-	q.rare.withdrawn.Skipped += q.acked - ackedBefore
 	q.rare.skips = list
 	if len(list) == 0 {
 		q.rare.skips = nil

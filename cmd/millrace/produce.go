@@ -51,7 +51,8 @@ var produceCommand = cli.Command{
 		"--priority and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
 		"groups see every message in log order.\n" +
 		"# Attempts\n" +
-		"--max-attempts replaces the max_attempts of every queue for these messages, whether it is lower or higher. It " +
+		"--max-attempts replaces the max_attempts of every queue for these messages, whether it is lower or higher, but a queue with " +
+		"max_attempts=1 never repeats a job. It " +
 		"sets the header x-max-attempts.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +

@@ -135,7 +135,7 @@ var Queue = [...]Row{
 		Text: "messages of one key that are leased or retrying at a time"},
 	{ID: 271, Name: "latest", Type: onOff, Max: 1, Zero: "no",
 		Risk:    Risk{Harm: Removes, If: Raised},
-		Text:    "a message replaces the older ready messages of its key",
+		Text:    "a message replaces the older waiting messages of its key",
 		Warning: "Turning this on discards all but the newest ready job of each key."},
 	{ID: 272, Name: "quiet", Type: duration, Max: day, Zero: "at once",
 		Text: "with latest, a message waits until its key has had no new one for this long; if new ones never stop, the newest is delivered after ten such periods",

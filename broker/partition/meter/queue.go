@@ -73,27 +73,26 @@ func deliveryOutcome(it *protocol.Settled) (line activity.Line, ends bool) {
 	return 0, false
 }
 
-// jobOutcome returns the counter for an item that takes messages out of the queue. Several causes are logged as an
-// expiry, and only the reason tells them apart.
+// jobOutcome returns the counter for an item that takes messages out of the queue.
 func (q *Queue) jobOutcome(it *protocol.Settled) (line activity.Line, ends bool) {
-	switch {
-	case it.Verb == protocol.SettledAcked:
+	switch queue.CauseOf(it) {
+	case queue.CauseAcked:
 		return activity.JobAcked, true
-	case it.Verb == protocol.SettledDead:
+	case queue.CauseDead:
 		return activity.JobDead, true
-	case it.Verb != protocol.SettledExpired:
-		return 0, false
-	// This comes before the test for a purge, because ReasonCancelled begins with ReasonPurged.
-	case strings.HasPrefix(it.Reason, jobwire.ReasonCancelled):
+	case queue.CauseCancelled:
 		return activity.JobCancelled, true
-	case strings.HasPrefix(it.Reason, queue.ReasonPurged):
+	case queue.CausePurged:
 		return activity.JobPurged, true
-	case strings.HasPrefix(it.Reason, jobwire.ReasonSuperseded):
+	case queue.CauseReplaced:
 		return activity.JobReplaced, true
-	case q.compacted(it):
-		return activity.JobRemoved, true
+	case queue.CauseExpired:
+		if q.compacted(it) {
+			return activity.JobRemoved, true
+		}
+		return activity.JobExpired, true
 	}
-	return activity.JobExpired, true
+	return 0, false
 }
 
 // compacted reports whether an item that is logged as an expiry probably stands for messages that compaction has

@@ -162,6 +162,8 @@ func TestFIFOBatchWithDelaysAndAPurge(t *testing.T) {
 		must(e.PurgeQueue(t.Context(), &sdk.PurgeQueueInput{QueueUrl: q}))
 		e.sendInGroups(q, "a4 a5")
 		testenv.Sleep(11 * time.Second)
+		e.expect(q, 10, "")
+		testenv.Sleep(20 * time.Second) // until the purged messages would have become visible
 		e.expect(q, 10, "a4 a5")
 	})
 }

@@ -106,13 +106,17 @@ func (c flowCheck) mayExpire(j *FlowJob, t time.Duration) bool {
 
 // attemptLimits returns the limits that may have applied to a job; 0 = none.
 func (c flowCheck) attemptLimits(j *FlowJob) []int {
-	if j.MaxAttempts > 0 && c.NoGaps {
-		return []int{j.MaxAttempts, 0}
+	if j.MaxAttempts == 0 {
+		return c.MaxAttempts
 	}
-	if j.MaxAttempts > 0 {
-		return []int{j.MaxAttempts}
+	limits := []int{j.MaxAttempts}
+	if c.NoGaps {
+		limits = append(limits, 0)
 	}
-	return c.MaxAttempts
+	if slices.Contains(c.MaxAttempts, 1) { // such a queue never repeats a job
+		limits = append(limits, 1)
+	}
+	return limits
 }
 
 // mayHaveDied reports whether a bug or a refusal can have made the job a dead letter by t.

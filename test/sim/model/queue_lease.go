@@ -218,7 +218,7 @@ func (r *replay) checkReplacement(j *job, e Event) {
 	sameKey := newer != nil && newer.publish.Key == j.publish.Key && j.publish.Key != ""
 	r.require(r.Latest && sameKey && (replaces(newer, j) || r.replacesOriginal(newer, j)), "queue/latest", j, "it cannot be replaced by %v", newer)
 	r.require(!slices.Contains(r.filtered, newer), "filter/unused", j, "it was replaced by %v, which was filtered", newer)
-	waiting := j.state == StateReady || j.state == StateRetrying && e.At+r.topic.Slack >= j.readyAt
+	waiting := j.state == StateReady || j.state == StateRetrying
 	r.require(waiting, "queue/latest", j, "it was replaced while it was %s", j.state)
 }
 

@@ -1,0 +1,148 @@
+package queue
+
+import (
+	"math"
+	"slices"
+)
+
+// A message that is cancelled, purged or removed while it is leased ends at once, but its handler is still running. In a
+// queue with a limit for each key, it therefore keeps its key until its consumer settles it, or until its lease would have
+// ended. Like the other tables of keys, this is not stored.
+
+// revocations are the keys that such messages keep. The zero value has none.
+type revocations struct {
+	leases map[uint64]*revokedLease // by lease id
+	timers *timers
+	keys   int // in all leases
+}
+
+// revokedLease is the part of a lease that was taken from its consumer.
+type revokedLease struct {
+	timer    hold // has only id, due and deadline
+	consumer uint64
+	keys     []keptKey
+}
+
+// keptKey is one of the locks of a key, held for the message at offset.
+type keptKey struct{ offset, hash uint64 }
+
+// revoked returns the queue's revocations, or none if it ignores keys.
+func (q *Queue) revoked() revocations {
+	if q.tracker == nil {
+		return revocations{}
+	}
+	return q.tracker.revoked
+}
+
+// keepKeys locks the keys of the leased messages p once more, just before those end and unlock them.
+func (o *keyTracker) keepKeys(p *piece) {
+	if o.limit == 0 {
+		return
+	}
+	for offset := p.base; offset < p.end; offset++ {
+		hash, locked := o.locks[offset]
+		if !locked {
+			continue
+		}
+		l := o.revoked.leaseOf(p)
+		l.keys = append(l.keys, keptKey{offset, hash})
+		o.revoked.keys++
+		o.keys[hash].locks++
+	}
+}
+
+// leaseOf returns the entry for the lease of p, and creates it if necessary.
+func (r *revocations) leaseOf(p *piece) *revokedLease {
+	if l := r.leases[p.lease]; l != nil {
+		return l
+	}
+	if r.leases == nil {
+		r.leases = make(map[uint64]*revokedLease)
+	}
+	l := &revokedLease{timer: hold{id: p.lease, due: p.due, deadline: p.due}, consumer: p.consumer}
+	r.leases[p.lease] = l
+	r.timers.add(&r.timers, &l.timer)
+	return l
+}
+
+// inheritRevoked locks the keys of r in a queue whose tables of keys are new, after a rewind or a change of its rules.
+func (q *Queue) inheritRevoked(r revocations) {
+	o := q.tracker
+	if o == nil || o.limit == 0 {
+		return
+	}
+	o.revoked = r
+	for _, l := range r.leases {
+		for _, kept := range l.keys {
+			o.key(kept.hash).locks++
+		}
+	}
+}
+
+// noteSettled is called when a consumer has tried to settle the messages [base, end) of a lease that no longer has them.
+// Their handlers have ended, so they free their keys.
+func (q *Queue) noteSettled(consumer, lease, base, end uint64) {
+	if l := q.revoked().leases[lease]; l != nil && l.consumer == consumer {
+		q.freeKeptKeys(l, base, end)
+	}
+}
+
+// endDueRevocations frees the keys of up to most leases that would have ended by now, and reports whether more are due.
+func (q *Queue) endDueRevocations(now int64, most int) (more bool) {
+	for ; q.revoked().timers.anyDue(now); most-- {
+		if most <= 0 {
+			return true
+		}
+		r := q.revoked()
+		first := (*r.timers)[0]
+		q.freeKeptKeys(r.leases[first.id], 0, math.MaxUint64)
+	}
+	return false
+}
+
+// freeKeptKeys unlocks the keys that l keeps for the messages [base, end), and forgets l after the last.
+func (q *Queue) freeKeptKeys(l *revokedLease, base, end uint64) {
+	o := q.tracker
+	l.keys = slices.DeleteFunc(l.keys, func(kept keptKey) bool {
+		if kept.offset < base || kept.offset >= end {
+			return false
+		}
+		k := o.keys[kept.hash]
+		k.locks--
+		o.revoked.keys--
+		o.loansChecked = false
+		q.serveNext(kept.hash, k)
+		return true
+	})
+	if len(l.keys) > 0 {
+		return
+	}
+	o.revoked.timers.remove(&l.timer)
+	delete(o.revoked.leases, l.timer.id)
+	if len(o.revoked.leases) == 0 {
+		o.revoked = revocations{} // deleting releases no memory
+	}
+}
+
+// extend follows the extension of a lease that still has other messages. Its consumer does not learn of the revoked ones.
+func (r revocations) extend(lease uint64, deadline int64) {
+	if l := r.leases[lease]; l != nil {
+		l.timer.due, l.timer.deadline = deadline, deadline
+		r.timers.fix(&l.timer)
+	}
+}
+
+// endBy makes the keys of a consumer's leases free at a time, or at their deadlines if those are earlier.
+func (r revocations) endBy(consumer uint64, latest int64) {
+	for _, l := range r.leases {
+		if l.consumer == consumer {
+			l.timer.due = min(l.timer.deadline, latest)
+			r.timers.fix(&l.timer)
+		}
+	}
+}
+
+// bytes estimates the memory of the table.
+func (r revocations) bytes() int64 {
+	return int64(len(r.leases))*(holdBytes+entryBytes) + int64(r.keys)*rangeBytes
+}
