@@ -127,7 +127,7 @@ func TestARewindWaitsForRunningJobsAndReplaysThemInOrder(t *testing.T) {
 	})
 }
 
-func TestCancellingTheJobThatARewindWaitsForLeavesItsReplay(t *testing.T) {
+func TestTheJobThatARewindWaitsForStaysCancelled(t *testing.T) {
 	onCluster(t, nil, func(s *site) {
 		q := s.queue(client.Prefetch(1))
 		job := s.send(step("long")).Job()
@@ -140,7 +140,8 @@ func TestCancellingTheJobThatARewindWaitsForLeavesItsReplay(t *testing.T) {
 		require.NoError(s, err)
 		require.Equal(s, protocol.StateCancelled, status.State)
 		testenv.Sleep(10 * time.Second)
-		require.Equal(s, protocol.StateReady, s.statusAt(q, 0).State)
+		require.Equal(s, protocol.StateCancelled, s.statusAt(q, 0).State)
+		require.Zero(s, s.counts().Ready)
 		stop()
 	})
 }

@@ -320,9 +320,9 @@ func (p *Core) stepBackfill() (more bool, err error) {
 }
 
 // RunBackfills is the broker's background loop for queues that must read the log, and runs until ctx ends. It does
-// three kinds of work: backfills, reading the keys of waiting jobs, and checking whether redriven jobs were replaced.
-// Each partition gets one step at a time, so that a long log does not delay the others. A partition whose step fails is
-// tried again after env.RetryPause.
+// backfills, finds the jobs that a replay leaves out, reads the keys of waiting jobs, and checks whether redriven jobs
+// were replaced. Each partition gets one step at a time, so that a long log does not delay the others. A partition whose
+// step fails is tried again after env.RetryPause.
 func (rt *Runtime) RunBackfills(ctx context.Context) {
 	var retry <-chan time.Time
 	var failed []*Core
@@ -340,6 +340,10 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 				return
 			}
 			more, err := p.attemptBackfill()
+			if !more && err == nil {
+				more, err = p.stepLeftOutSearches()
+				err = p.partLog.Attempted(health.Backfill, err)
+			}
 			p.stepKeyReading()
 			searching, searchErr := p.stepRedriveSearches()
 			if p.partLog.Failed(err) {

@@ -115,6 +115,7 @@ func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (
 		credit, l.met = 0, met
 	}
 
+	q.withdrawLeftOut()
 	// The steps that their flows no longer want must end before they can be picked.
 	q.flows.CancelLateMembers()
 	q.flows.WithdrawCallbacks()
@@ -164,13 +165,13 @@ func (q *queueState) checkSpaceToLease() error {
 }
 
 // stopped reports whether the queue must not lease to anybody now: it has no memory or disk space for more leases, its
-// filter may still find a replacement for a ready job, a rewind waits for the running jobs to end, or a lease that
-// counts toward key_rate is stuck waiting for its commit. met is the limit that metrics count, if there is one.
+// filter may still find a replacement for a ready job, a rewind waits for the running jobs or its leftOutSearch, or a
+// lease that counts toward key_rate is stuck waiting for its commit. met is the limit that metrics count, if any.
 func (q *queueState) stopped() (stopped bool, met queue.Outcome) {
 	if q.lacksRoomForLeases() {
 		return true, queue.MetHoldLimit
 	}
-	return q.waitsForFilter() || q.rewinds.waits || q.machine.CommitStalled(), 0
+	return q.waitsForFilter() || q.rewinds.waits || q.leftOutSearch != nil || q.machine.CommitStalled(), 0
 }
 
 // pick lets the state machine choose the messages to lease. On the way it may find messages that have expired or were

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -73,6 +74,9 @@ type queueState struct {
 	backlog      filters.Backlog
 	rewinds      rewinds
 	idMarks      []idtable.Mark // of the dead jobs that ChangeQueue is cancelling
+
+	leftOutSearch *leftOutSearch // nil = none is running; the queue leases nothing meanwhile
+	leftOut       flow.Ranges    // what it has found, by their first offsets, as far as the queue has not reached them
 
 	reported   queue.Memory // what the budget was last told
 	overdrawn  bool         // the last answer of lacksRoomForLeases

@@ -107,6 +107,7 @@ func (st *state) finishReplay() {
 		} else {
 			p.rt.backfills.Put(p)
 		}
+		q.startLeftOutSearch()
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
 		q.flows.Batches.Resume(st.transactions.Outbox.Pending)
 		q.meter.Restart(q.counts(), st.now)
@@ -335,7 +336,7 @@ func (st *state) rebuildState() (err error) {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.expiredBelow, q.sweptBelow = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
-			q.filter = fresh.filter
+			q.filter, q.backlog = fresh.filter, fresh.backlog
 			q.rewinds = fresh.rewinds
 			q.flows.Reset(fresh.flows.Batches)
 			q.suspension.last.Stops = 0

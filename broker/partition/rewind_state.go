@@ -134,6 +134,7 @@ func (q *queueState) beginRewindIfDue() error {
 	q.trimTo(p.partLog.Start())
 	q.extend(p.partLog.Visible().Offset)
 	q.meter.Restart(q.counts(), st.now)
+	q.startLeftOutSearch()
 	if q.backfill == nil {
 		q.startScanner()
 	}

@@ -130,16 +130,21 @@ func (w *withdrawal) logAndUnlock(q *queueState, from, end, messages uint64) err
 		st.unlock(q)
 		return err
 	}
-	before := q.waitingJobs()
-	q.applyWithdrawal(&r)
-	left := before - q.waitingJobs()      // without those that are dying again
-	q.meter.Add(activity.JobPurged, left) // they have entered the queue, so its account needs an end for them
+	q.withdrawRepeats(&r)
 	st.saved.Dirty = true
 	st.unlock(q)
 	q.refresh(true) // wakes a consumer, since jobs may be ready
 	w.done.Messages += messages
 	w.done.Index = index
 	return nil
+}
+
+// withdrawRepeats is applyWithdrawal for a new record, which the queue's statistics must count.
+func (q *queueState) withdrawRepeats(r *protocol.RewindRecord) {
+	before := q.waitingJobs()
+	q.applyWithdrawal(r)
+	left := before - q.waitingJobs()      // without those that are dying again
+	q.meter.Add(activity.JobPurged, left) // they have entered the queue, so its account needs an end for them
 }
 
 // withdraws reports whether a REWIND record withdraws a rewind. Of the other two kinds, a beginning has Begins set, and

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
@@ -90,3 +91,6 @@ func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) 
 	}
 	return 0, true
 }
+
+// CancelledByPurge reports whether a batch was cancelled only because its jobs were purged.
+func CancelledByPurge(c *flow.Cancellation) bool { return c.Reason == reasonPurged }
