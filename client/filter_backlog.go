@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
-// FilterBacklog ends the ready and retrying jobs that do not match a queue's filter, and returns their number. With
+// FilterBacklog discards the ready and retrying jobs that do not match a queue's filter, and returns their number. With
 // dryRun it only counts them. See docs/reference/filters.md for when it is needed.
 func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {

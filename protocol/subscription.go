@@ -26,6 +26,7 @@ const (
 	SubscriptionIfMissing uint16 = 1 << iota // an existing subscription with the same settings is not an error
 	SubscriptionAlter                        // an existing subscription gets the given settings
 	SubscriptionComplete                     // with SubscriptionAlter: its other settings, filter and dead-letter topic return to their defaults
+	SubscriptionDiscard                      // with SubscriptionAlter: the waiting jobs that a narrower filter excludes get no dead letters
 )
 
 // SubscriptionName names a queue of the topic in the key, and the first partition to list.

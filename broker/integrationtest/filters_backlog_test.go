@@ -8,10 +8,53 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestANewFilterAppliesToTheBacklog(t *testing.T) {
+// narrowAndDiscard changes the filter of q for a user who has confirmed that this removes jobs.
+func (s *site) narrowAndDiscard(filter string) {
+	_, err := raw.Of(s.cl).AlterAndDiscard(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter}, false)
+	require.NoError(s, err)
+}
+
+func (s *site) redriveLetters() {
+	_, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
+	require.NoError(s, err)
+}
+
+func TestJobsThatAMisspelledFilterExcludesBecomeDeadLetters(t *testing.T) {
+	withRecoveries(t, func(s *chunkSite, interrupt func()) {
+		q := s.queue(client.Match("type=a"))
+		jobs := slices.Repeat([]string{"a"}, 40) // for several steps
+		s.sendEvents(jobs...)
+		s.statusAt(q, 39) // the queue has taken them
+		s.queue(client.Match("type=misspelled"))
+		interrupt()
+		require.Empty(s, s.received())
+		require.EqualValues(s, len(jobs), s.counts().Dead)
+		require.Equal(s, "rejected: does not match the queue's new filter", s.statusAt(q, 0).Error)
+
+		s.queue(client.Match("type=a"))
+		s.redriveLetters()
+		require.Equal(s, jobs, s.received())
+	})
+}
+
+func TestAConfirmationCoversOneChangeOfTheFilter(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		q := s.queue()
+		s.narrowAndDiscard("type=a")
+		s.queue(client.Match("type=a,b"))
+		s.sendEvents("b")
+		s.statusAt(q, 0) // the queue has taken it
+		s.queue(client.Match("type=a"))
+		require.Empty(s, s.received())
+		require.Equal(s, protocol.QueueCounts{Accepted: 1, Dead: 1}, s.counts())
+	})
+}
+
+func TestAConfirmedFilterDiscardsTheBacklog(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
 		q := s.queue(client.Prefetch(1))
 		s.sendEvents("acked", "retrying", "running")
@@ -21,7 +64,7 @@ func TestANewFilterAppliesToTheBacklog(t *testing.T) {
 		running := next()
 		s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
 
-		s.queue(client.Match("type=a"))
+		s.narrowAndDiscard("type=a")
 		require.NoError(s, running.Ack(s.Context()))
 		stop()
 		interrupt()
@@ -35,17 +78,11 @@ func TestANewFilterAppliesToTheBacklog(t *testing.T) {
 	})
 }
 
-func TestABacklogThatIsToBeKeptOutlastsANewFilter(t *testing.T) {
+func TestAQueueWithoutDeadLettersKeepsTheJobsThatANewFilterExcludes(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
-		s.queue()
+		s.queue(client.DeadLetters(protocol.NoDeadLetter))
 		s.sendEvents("waiting")
-		spec := &protocol.SubscriptionSpec{Name: "q", Match: "type=a"}
-		node := s.Nodes[len(s.Nodes)-1]
-		topic, err := node.Broker.Topic("t")
-		require.NoError(s, err)
-		require.NoError(s, topic.LabelBacklog(s.Context(), spec, true))
-		_, err = node.Broker.CreateSubscription(s.Context(), "t", spec, protocol.SubscriptionAlter)
-		require.NoError(s, err)
+		s.queue(client.Match("type=a"))
 		interrupt()
 		s.queue(client.Match("type=a"), client.MaxAttempts(9))
 		s.sendEvents("later", "a")
@@ -66,7 +103,7 @@ func TestARunningJobThatANewFilterRejectsIsNotRetried(t *testing.T) {
 		}
 		stop()
 		require.Equal(s, []string{"a"}, s.received())
-		s.requireFiltered(q, 0)
+		require.Equal(s, protocol.StateDead, s.statusAt(q, 0).State)
 	})
 }
 
@@ -74,7 +111,7 @@ func TestARewindRecoversAFilteredBacklog(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		q := s.queue()
 		s.sendEvents("a", "b")
-		s.queue(client.Match("type=misspelled"))
+		s.narrowAndDiscard("type=misspelled")
 		require.Empty(s, s.received())
 		s.requireFiltered(q, 0)
 

@@ -171,7 +171,7 @@ func TestAFilterWithTheMostValues(t *testing.T) {
 
 func TestFilteringTheBacklogOnRequest(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
-		q := s.queue()
+		q := s.queue(client.DeadLetters(protocol.NoDeadLetter))
 		s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
 		_, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
 		require.ErrorContains(s, err, "has no filter")

@@ -69,9 +69,9 @@ func (s *site) requireFiltered(q *client.Queue, offset uint64) {
 
 func TestAFilterIsAddedChangedAndRemoved(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
-		s.queue()
+		q := s.queue()
 		s.sendEvents("before")
-		q := s.queue(client.Match("type=a,b.*"))
+		s.narrowAndDiscard("type=a,b.*")
 		twice := event("x")
 		twice.Headers = append(twice.Headers, event("a").Headers...)
 		s.send(twice)
@@ -80,7 +80,7 @@ func TestAFilterIsAddedChangedAndRemoved(t *testing.T) {
 		s.sendEvents("c")
 		require.Equal(s, protocol.QueueCounts{Accepted: 6, Ready: 2}, s.counts())
 
-		s.queue(client.Match("type=c"))
+		s.narrowAndDiscard("type=c")
 		interrupt()
 		s.sendEvents("a", "c")
 		require.Equal(s, []string{"c"}, s.received())
@@ -244,7 +244,8 @@ func TestAFilterWaitsForTransactions(t *testing.T) {
 		require.NoError(s, err)
 		require.True(s, status.Filtered)
 		expect(2)
-		require.EqualValues(s, 2, s.queueActivity().Filtered)
+		require.EqualValues(s, 1, s.queueActivity().Filtered)
+		require.EqualValues(s, 1, s.counts().Dead, "it was published before the change")
 		require.NoError(s, p.Close(s.Context()))
 	})
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -356,15 +355,12 @@ func (s *previewSite) checkRedrive() {
 }
 
 func TestARewindKeepsWaitingJobsThatItsFilterDoesNotMatch(t *testing.T) {
-	withReader(t, clustertest.Options{}, nil, func(s *site, reader *client.Client) {
-		s.queue()
+	onCluster(t, nil, func(s *site) {
+		s.queue(client.DeadLetters(protocol.NoDeadLetter)) // so that a new filter leaves its jobs
 		s.sendEvents("b.done", "a")
 		s.received()
 		s.sendEvents("b.waiting")
-		// A user who may not remove jobs leaves them in the queue.
-		s.allowReader(access.ResourceGroup, "q", protocol.RightRead, protocol.RightCreate, protocol.RightDescribe)
-		_, err := reader.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"})
-		require.NoError(s, err)
+		s.queue(client.Match("type=a"))
 		s.sendEvents("b.filtered")
 		testenv.Sleep(5 * time.Second)
 

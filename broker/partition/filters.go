@@ -85,9 +85,13 @@ func (st *state) encodeFilter(r *protocol.FilterRecord, filtered uint64) {
 // AppendAndUnlock appends the FILTER records, releases the lock, and wakes the consumers of those changed queues that
 // now have ready messages.
 func (st *state) AppendAndUnlock(changed []uint32) error {
+	dying := st.dying
 	if _, err := st.appendRecords(false); err != nil { // false = no flush is requested
 		st.UnlockAll()
 		return err
+	}
+	if dying {
+		st.part.rt.DeadLetters.Request(st.part.letterSender)
 	}
 	var touched []*queueState
 	var ready []*queueHandle
@@ -139,12 +143,9 @@ func (q *queueState) applyFilter(r *protocol.FilterRecord, index uint64) (passed
 	q.cover(storage.End{Offset: r.End(), Index: index})
 	entered := q.waitingJobs() - before
 
-	ack := protocol.SettleRecord{Items: make([]protocol.Settled, 1)}
 	for base, end := range filters.FilteredRanges(r) {
 		q.resumeDeaths(base, end)
-		ack.Items[0] = protocol.Settled{Verb: protocol.SettledAcked, Base: base, Records: uint32(end - base)}
-		q.machine.ApplySettle(&ack, st.now)
-		q.machine.Skip(base, end) // cover stops early if damage has removed the end of a transaction
+		q.machine.KeepOut(base, end) // cover stops early if damage has removed the end of a transaction
 	}
 	filtered = before + entered - q.waitingJobs()
 	if isNewRange {

@@ -13,10 +13,20 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
-// This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. That takes the same
-// FILTER records as for new messages, about ranges that the queue already has, so statuses and traces need nothing else.
+// This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. The filter may be
+// a mistake, so those that do not match become dead letters, and stay in a queue that keeps none.
+//
+// Only a user's confirmation discards them. That takes the same FILTER records as for new messages, about ranges that the
+// queue already has, so statuses and traces need nothing else.
+
+// reasonUnmatched is the error in the dead letter of such a job.
+const reasonUnmatched = "does not match the queue's new filter"
+
+// maxDyingUnmatched is the number of dying jobs at which the scanner waits for their letters, because each takes memory.
+const maxDyingUnmatched = 1 << 14
 
 // backlogIsDue reports whether the queue may have waiting jobs that its filter does not take.
 func (q *queueState) backlogIsDue() bool {
@@ -29,13 +39,23 @@ func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 	q := st.queues[generation]
 	q.extend(st.part.tracker.Stable().Offset)
 	base, end := q.backlog.Due(q.machine.End())
-	if base >= end {
+	if base >= end || q.machine.DyingCount() >= maxDyingUnmatched {
 		return 0, 0, false
 	}
-	from = q.firstUnsettled(base, end)
+	from = end
+	if q.discardsUnmatched() || q.keepsLetters() {
+		from = q.firstUnsettled(base, end)
+	}
 	q.backlog.Examined(base, from)
 	return from, end, true
 }
+
+// discardsUnmatched reports whether a user has confirmed that the present filter removes the jobs that do not match.
+func (q *queueState) discardsUnmatched() bool {
+	return q.part.topic.DiscardsBacklog(q.generation, q.spec.Match)
+}
+
+func (q *queueState) keepsLetters() bool { return q.spec.DeadLetter != protocol.NoDeadLetter }
 
 // firstUnsettled returns the first unsettled offset in [from, end), or end.
 func (q *queueState) firstUnsettled(from, end uint64) uint64 {
@@ -48,8 +68,12 @@ func (q *queueState) firstUnsettled(from, end uint64) uint64 {
 
 func (st *state) LogBacklog(generation uint32, step *filters.BacklogStep) (more bool) {
 	q := st.queues[generation]
-	if q.canApply(step) {
-		q.endUnmatched(step)
+	switch {
+	case !q.canApply(step):
+	case q.discardsUnmatched():
+		q.discardUnmatched(step, q.examine(step))
+	case q.keepsLetters():
+		q.deadLetterUnmatched(step, q.examine(step))
 	}
 	return q.backlogIsDue()
 }
@@ -61,9 +85,8 @@ func (q *queueState) canApply(step *filters.BacklogStep) bool {
 	return to <= q.machine.End() && step.UsesPatternOf(&q.filter)
 }
 
-// endUnmatched ends the waiting jobs of a step that do not match, encodes the FILTER record, and returns their number.
-// Running jobs may finish.
-func (q *queueState) endUnmatched(step *filters.BacklogStep) uint64 {
+// examine notes that a step is done, and returns its waiting jobs that do not match. Running jobs may finish.
+func (q *queueState) examine(step *filters.BacklogStep) (unmatched []uint64) {
 	waiting, running := q.jobsIn(step.Range())
 	decisions := step.Decisions()
 	for _, offset := range running {
@@ -72,7 +95,33 @@ func (q *queueState) endUnmatched(step *filters.BacklogStep) uint64 {
 		}
 	}
 	q.backlog.Examined(step.Range())
-	record, filtered := step.Record(waiting)
+	return slices.DeleteFunc(waiting, func(offset uint64) bool { return !decisions.Filtered(offset) })
+}
+
+// deadLetterUnmatched makes some waiting jobs of a step dead letters, and encodes that. A job that a rewind repeats has
+// finished once, so it needs no letter.
+func (q *queueState) deadLetterUnmatched(step *filters.BacklogStep, unmatched []uint64) {
+	st := q.state
+	var repeats []uint64
+	var unfinished flow.Ranges
+	for _, offset := range unmatched {
+		if q.machine.IsRepeat(offset) {
+			repeats = append(repeats, offset)
+		} else {
+			unfinished = unfinished.Add(flow.Range{Base: offset, End: offset + 1})
+		}
+	}
+	q.discardUnmatched(step, repeats)
+	q.machine.Mark = q.deadLetterMark()
+	for _, r := range unfinished {
+		st.decideRange(r.Base, r.End, func(from uint64) uint64 { return q.machine.RejectRange(from, r.End, reasonUnmatched, &st.record) })
+	}
+	st.encodeDecisions()
+}
+
+// discardUnmatched ends some waiting jobs of a step as filtered, encodes the FILTER record, and returns their number.
+func (q *queueState) discardUnmatched(step *filters.BacklogStep, unmatched []uint64) uint64 {
+	record, filtered := step.Record(unmatched)
 	if filtered == 0 {
 		return 0
 	}
@@ -101,9 +150,10 @@ func (q *queueState) jobsIn(from, to uint64) (waiting, running []uint64) {
 }
 
 // noteReturnedJobs has the scanner examine the jobs that were running when the filter narrowed, if the decisions return
-// them to the queue.
+// them to the queue. It also lets the scanner go on after it has waited for dead letters.
 func (q *queueState) noteReturnedJobs(decisions []protocol.Settled) {
-	if q.backlog.NoteDecisions(decisions, q.machine.Floor()) {
+	returned := q.backlog.NoteDecisions(decisions, q.machine.Floor())
+	if returned || q.backlogIsDue() && q.machine.DyingCount() < maxDyingUnmatched {
 		q.startScanner()
 	}
 }
@@ -139,9 +189,8 @@ type backlogFilter struct {
 	done      Purged
 }
 
-// FilterBacklog examines all of a queue's waiting jobs now, including those that release 0.9.0 has left in it after a
-// change of the filter. It stays within the scope of ctx. With preview it only counts those that do not match. After an
-// error, the result covers the steps that were appended.
+// FilterBacklog discards a queue's waiting jobs that do not match its filter, within the scope of ctx. With preview it
+// only counts them. After an error, the result covers the steps that were appended.
 func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
@@ -206,7 +255,7 @@ func (b *backlogFilter) step(ctx context.Context) (more bool, err error) {
 		b.done.Messages += filtered
 		return true, nil
 	}
-	filtered := q.endUnmatched(step)
+	filtered := q.discardUnmatched(step, q.examine(step))
 	index, ready, err := st.appendSettled(q)
 	st.unlock(q)
 	if err != nil {

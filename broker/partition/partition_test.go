@@ -38,7 +38,7 @@ type plainTopic struct {
 func (*plainTopic) Wants(protocol.Headers) bool           { return true }
 func (*plainTopic) FilterHeaders() []string               { return nil }
 func (*plainTopic) ShareMark(uint32) string               { return "" }
-func (*plainTopic) KeepsBacklog(uint32) bool              { return false }
+func (*plainTopic) DiscardsBacklog(uint32, string) bool   { return false }
 func (*plainTopic) FilterOutdated(uint32, string) bool    { return false }
 func (*plainTopic) Name() string                          { return "t" }
 func (*plainTopic) ID() uint64                            { return 1 }

@@ -78,16 +78,10 @@ func TestACheckpointDuringTheBackfillOfARewindKeepsAWaitingLetter(t *testing.T) 
 	})
 }
 
-// backlogKeepingTopic leaves the waiting jobs in a queue whose filter changes.
-type backlogKeepingTopic struct{ Topic }
-
-func (backlogKeepingTopic) KeepsBacklog(uint32) bool { return true }
-
 // rewindPastFilter returns a partition whose queue q has 8 waiting jobs that do not match its filter, and has just been
 // rewound to the second. The filter needs several steps for them.
 func rewindPastFilter(t *testing.T) *Core {
 	p := openPartition(t)
-	p.topic = backlogKeepingTopic{p.topic}
 	createQueue(t, p)
 	publishKeys(t, p, backfillStepBytes/2, "a", "b", "c", "d", "e", "f", "g", "h")
 	p.QueueInfo(1, map[uint64]int{}) // the queue takes the messages

@@ -62,7 +62,7 @@ func (*runningTopic) ShareMark(uint32) string              { return "" }
 func (*runningTopic) DeadLetterMark(string, uint32) uint64 { return 0 }
 func (*runningTopic) Wants(protocol.Headers) bool          { return true }
 func (*runningTopic) FilterHeaders() []string              { return nil }
-func (*runningTopic) KeepsBacklog(uint32) bool             { return false }
+func (*runningTopic) DiscardsBacklog(uint32, string) bool  { return false }
 func (*runningTopic) FilterOutdated(uint32, string) bool   { return false }
 func (*runningTopic) CompleteSubscriptions(*Core) error    { return nil }
 

@@ -92,8 +92,9 @@ type Topic interface {
 	CatchUp(ctx context.Context) (tried bool, err error)
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
-	// KeepsBacklog reports whether a subscription has the label settingrules.KeepsBacklog. It takes no lock.
-	KeepsBacklog(generation uint32) bool
+	// DiscardsBacklog reports whether a user has confirmed that a filter removes the subscription's waiting jobs that do
+	// not match. It takes no lock.
+	DiscardsBacklog(generation uint32, filter string) bool
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.
 	CompleteSubscriptions(p *Core) error
 }

@@ -25,9 +25,7 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		// A replay may have given the queue all that is written, so a first filter can begin only after that.
 		r = new(*r)
 		r.Start = p.log.Written().Offset
-		if !p.topic.KeepsBacklog(r.Generation) {
-			r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
-		}
+		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
 	}
 	index, changed, removed, err := st.appendSubscription(r)
 	st.UnlockAll()
@@ -122,7 +120,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 
 // filtersBacklog reports whether the filter in the record of a change applies to the waiting jobs. Releases up to 0.9.0
 // kept those, so their replay must end none. Their records have the time of the queue's creation, and not of the change.
-// So has the record of a change by a user who may not remove jobs.
+// So has the record that 0.10.0 wrote for a user who may not remove jobs.
 func (q *queueState) filtersBacklog(change *protocol.SubscriptionRecord) bool {
 	return change.At > q.created
 }

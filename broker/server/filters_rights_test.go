@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
-func TestANarrowerFilterEndsJobsOnlyForAUserWhoMayPurge(t *testing.T) {
+func TestANarrowerFilterDiscardsJobsOnlyForAUserWhoMayPurge(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
@@ -21,21 +21,24 @@ func TestANarrowerFilterEndsJobsOnlyForAUserWhoMayPurge(t *testing.T) {
 		root.must(root.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q"}))
 		handle := root.open("t", 0).Handle
 		root.publish(handle, protocol.LevelDurable, "one", "two")
-		readyAfter := func(p *peer, filter string) uint64 {
-			p.must(p.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", &protocol.SubscriptionSpec{Name: "q", Match: filter}))
-			root.publish(handle, protocol.LevelDurable, "later")
+		const discard = protocol.SubscriptionAlter | protocol.SubscriptionDiscard
+		countsAfter := func(p *peer, flags uint16, filter string) protocol.QueueCounts {
+			p.must(p.call(protocol.OpSubscriptionCreate, flags, 0, "t", &protocol.SubscriptionSpec{Name: "q", Match: filter}))
 			testenv.Sleep(2 * time.Second)
 			var info protocol.SubscriptionInfo
 			require.NoError(t, info.Decode(root.must(root.call(protocol.OpSubscriptionShow, 0, 0, "t", &protocol.SubscriptionName{Name: "q"}))))
-			return info.Counts.Ready
+			return info.Counts
 		}
-		require.EqualValues(t, 2, readyAfter(worker, "type=a,b"))
+		narrower := &protocol.SubscriptionSpec{Name: "q", Match: "type=a"}
+		require.ErrorIs(t, worker.refused(worker.call(protocol.OpSubscriptionCreate, discard, 0, "t", narrower)), protocol.Denied)
+		require.Equal(t, protocol.QueueCounts{Accepted: 2, Dead: 2}, countsAfter(worker, protocol.SubscriptionAlter, "type=a"))
 		unlabel := &settingrules.LabelChange{Name: "q", Remove: []string{settingrules.KeepsBacklog}}
 		require.ErrorIs(t, worker.refused(worker.call(protocol.OpSubscriptionLabel, 0, 0, "t", unlabel)), protocol.BadRequest)
-		require.EqualValues(t, 2, readyAfter(root, "type=a,b,c"))
+		countsAfter(root, discard, protocol.NoFilter)
 		require.Empty(t, s.log.about("destroyed"))
 
-		require.Zero(t, readyAfter(root, "type=a"))
+		root.publish(handle, protocol.LevelDurable, "three")
+		require.Equal(t, protocol.QueueCounts{Accepted: 3, Dead: 2}, countsAfter(root, discard, "type=a"))
 		require.Len(t, s.log.about("destroyed"), 1)
 		require.Contains(t, s.log.about("destroyed")[0], "removes messages by match")
 	})

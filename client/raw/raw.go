@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/reader"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // Client is a client with the methods of this package.
@@ -31,6 +33,21 @@ func (c Client) Ask(
 	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
 ) error {
 	return wire.LinkOf(c.Client).Ask(ctx, op, key, ask, answer)
+}
+
+// AlterAndDiscard is AlterSubscription, or with complete DeclareSubscription, for a user who has confirmed that the
+// waiting jobs which the new filter excludes get no dead letters.
+func (c Client) AlterAndDiscard(ctx context.Context, topic string, spec protocol.SubscriptionSpec, complete bool) (protocol.SubscriptionInfo, error) {
+	flags := protocol.SubscriptionAlter | protocol.SubscriptionDiscard
+	if complete {
+		flags |= protocol.SubscriptionComplete
+	}
+	tagged := settingrules.WithTaggedFilter(spec)
+	if _, err := wire.LinkOf(c.Client).Request(ctx, protocol.OpSubscriptionCreate, flags, topic, tagged.AppendTo(nil)); err != nil {
+		return protocol.SubscriptionInfo{}, err
+	}
+	info, err := c.DescribeSubscription(ctx, topic, spec.Name)
+	return info, rpc.UnknownOutcome(err) // a refusal would deny the change
 }
 
 // RescheduleMany sends SCHEDULE_CANCEL_MANY or SCHEDULE_MOVE_MANY, and returns the indexes for which it took effect. It

@@ -46,6 +46,18 @@ func TestFilterIsShownChangedAndRemoved(t *testing.T) {
 	})
 }
 
+func TestOnlyFilterBacklogDiscardsTheJobsThatANewFilterExcludes(t *testing.T) {
+	for flag, state := range map[string]string{"--yes": "dead", "--filter-backlog": "settled (filtered)"} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			for _, line := range []string{"produce t job -H type=b", "queues create t q", "queues set t q --match type=a " + flag} {
+				must(t, b, "", strings.Fields(line)...)
+			}
+			require.Contains(t, talk(b, "", strings.Fields("jobs status q t/0@0 --wait 1m")...).stdout, state)
+		})
+	}
+}
+
 func TestUnexaminedMessagesAreNamedAndAwaited(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var unreadable atomic.Bool

@@ -144,6 +144,7 @@ var Values = []ValueSpec{
 	{"subscription create flags", true, uint64(protocol.SubscriptionIfMissing), "ifMissing", "an existing queue with the same settings is not an error"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing queue gets the given settings"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionComplete), "complete", "with alter: its other settings, filter and dead-letter topic return to their defaults; a pause and the revision stay"},
+	{"subscription create flags", true, uint64(protocol.SubscriptionDiscard), "discard", "with alter: the waiting jobs that a narrower filter excludes get no dead letters; needs the right delete on the queue"},
 	{"queue flags", true, uint64(protocol.QueueNoCreate), "noCreate", "a missing queue is an error"},
 	{"queue flags", true, uint64(protocol.QueueAscending), "ascending", "with noCreate: one pass in offset order over what is ready, from the offset that the subscriptionspec names; ordered queues ignore it"},
 	{"queue flags", true, uint64(protocol.QueueDetached), "detached", "each message has its own lease, which lasts until its deadline after the subscription ends; without a pool, an empty DELIVER with the flag end says that nothing is ready"},

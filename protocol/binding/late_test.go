@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,7 +29,6 @@ const partitions = 2
 type scene struct {
 	*testing.T
 	admin  *client.Client
-	broker *broker.Broker // for narrowFilter
 	open   func(...client.Option) *client.Client
 	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
 	addr   string // for dial
@@ -39,11 +37,10 @@ type scene struct {
 	filtersLate bool // the queue gets a filter after it has taken the messages
 }
 
-// narrowFilter changes the filter of q as a user would who may not remove its jobs, which leaves them to BACKLOG_FILTER.
+// narrowFilter changes the filter of q. Without dead letters, it leaves the waiting jobs to BACKLOG_FILTER.
 func (s *scene) narrowFilter(filter string) {
-	spec := &protocol.SubscriptionSpec{Name: "q", Match: filter}
-	require.NoError(s, must(s.broker.Topic("t")).LabelBacklog(s.Context(), spec, true))
-	must(s.broker.CreateSubscription(s.Context(), "t", spec, protocol.SubscriptionAlter))
+	spec := protocol.SubscriptionSpec{Name: "q", Match: filter, DeadLetter: protocol.NoDeadLetter}
+	must(s.admin.AlterSubscription(s.Context(), "t", spec))
 }
 
 func must[T any](v T, err error) T {
@@ -234,13 +231,13 @@ func inEachLayout(t *testing.T, test func(*scene)) {
 	t.Run("standalone", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t)
-			test(&scene{T: t, admin: b.Client(), broker: b.Broker, open: b.Client, dial: b.Dial})
+			test(&scene{T: t, admin: b.Client(), open: b.Client, dial: b.Dial})
 		})
 	})
 	t.Run("cluster", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t)
-			test(&scene{T: t, admin: c.Nodes[0].Client(), broker: c.Nodes[0].Broker, open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
+			test(&scene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
 		})
 	})
 }

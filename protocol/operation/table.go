@@ -58,7 +58,7 @@ var Table = []Row{
 	{0x51, "SETTLE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Settle", "SettleReply, when the settlements are as durable as the topic requires"},
 	{0x52, "PEEK", Service, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 0, "key topic, Peek", "PeekReply"},
 	{0x53, "OTHER_READERS", Service, 0, Session, None, OpenTopic, NoName, Unaudited, OnePartition, Always, 0, "key topic, OtherReaders", "OtherReadersReply"},
-	{0x54, "SUBSCRIPTION_CREATE", Service, 0b111, Read, None, Topic, Custom, Unaudited, Merged, IfFlagged, 0, "key topic, SubscriptionSpec", "SubscriptionInfo"},
+	{0x54, "SUBSCRIPTION_CREATE", Service, 0b1111, Read, None, Topic, Custom, Unaudited, Merged, IfFlagged, 0, "key topic, SubscriptionSpec", "SubscriptionInfo"},
 	{0x55, "SUBSCRIPTION_DELETE", Service, 0, Read, None, Topic, DeleteGroup, Destroys, Local, Never, 0, "key topic, SubscriptionName", ""},
 	{0x56, "SUBSCRIPTION_LIST", Service, 0, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, SubscriptionList", "SubscriptionListReply"},
 	{0x57, "SUBSCRIPTION_SHOW", Service, 0, Describe, None, Topic, DescribeGroup, Unaudited, Merged, Always, 0, "key topic, SubscriptionName", "SubscriptionInfo"},

@@ -64,7 +64,7 @@ func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 		protocol.OpSubscriptionRewind: protocol.CleanupPreview,
 		protocol.OpOffsets:            protocol.OffsetsHistory | protocol.OffsetsUnconfirmed | txn.OffsetsVisibleEnd | txn.OffsetsUncommitted, protocol.OpCommitted: txn.CommittedStable,
 		protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,
-		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter | protocol.SubscriptionComplete,
+		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter | protocol.SubscriptionComplete | protocol.SubscriptionDiscard,
 		protocol.OpCronPut: protocol.CronOwner | protocol.CronRevision, protocol.OpCronList: protocol.CronOwner | protocol.CronRevision,
 		protocol.OpCronPause: protocol.CronOwner | protocol.CronRevision, protocol.OpCronDeclare: protocol.CronOwner | protocol.CronRevision,
 		protocol.OpGroupList: protocol.GroupsComplete, protocol.OpGroupDescribe: protocol.GroupsComplete | protocol.GroupsRestore,

@@ -1,7 +1,5 @@
 package settingrules
 
-// A narrower filter ends the waiting jobs that do not match, which takes the right of a purge. A worker without that right
-// must still be able to deploy its filter, so its change applies only to later messages.
-
-// KeepsBacklog is the label of a queue whose filter was last narrowed by a user who may not remove its jobs.
+// KeepsBacklog is the label of a queue whose filter has narrowed. It says whether the waiting jobs that do not match may
+// be discarded, and only the broker sets it.
 const KeepsBacklog = "millrace.keeps-backlog"

@@ -78,7 +78,7 @@ func TestAPreviewCountsTheJobsThatASettingRemoves(t *testing.T) {
 		const warning = "this change removes at most 2 unfinished jobs of q: all but the newest of each key"
 		a.ok("PATCH /v1/topics/t/queues/q?preview=true", `{"settings":{"latest":true}}`).has("warning", warning)
 		a.ok("PATCH /v1/topics/t/queues/q?preview=true", `{"match":"type=a"}`).
-			has("warning", "this change removes at most 3 unfinished jobs of q: those that do not match the new filter")
+			has("warning", "this change makes dead letters of at most 3 unfinished jobs of q: those that do not match the new filter")
 		a.ok("GET /v1/topics/t/queues/q").has("settings.latest", "")
 	})
 }

@@ -1,6 +1,7 @@
 package manage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -52,8 +53,9 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 			warnings = append(warnings, warning)
 		}
 	}
-	if match.Narrows(queue.Spec.Match, change.Match) && settingrules.CheckFilter(queue.Spec.Name) == nil {
-		warn(unfinished(&queue.Counts), "those that do not match the new filter")
+	narrows := match.Narrows(queue.Spec.Match, change.Match) && settingrules.CheckFilter(queue.Spec.Name) == nil
+	if narrows && unfinished(&queue.Counts) > 0 {
+		warnings = append(warnings, unmatchedWarning(queue, change))
 	}
 	if after.Get(protocol.SettingRetain) < before.Get(protocol.SettingRetain) {
 		warn(pastRetention(ctx, cl, topic, queue), "those that are older than the retention of %s", topic)
@@ -67,6 +69,15 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 		warn(unfinished(&queue.Counts), "the queue is deleted once it has had no consumer for %s", parse.FormatDuration(catalog.Millis(timeout)))
 	}
 	return warnings
+}
+
+// unmatchedWarning says what becomes of the unfinished jobs that a narrower filter excludes.
+func unmatchedWarning(queue *protocol.SubscriptionInfo, change *protocol.SubscriptionSpec) string {
+	jobs := display.Count(unfinished(&queue.Counts), "unfinished job")
+	if cmp.Or(change.DeadLetter, queue.Spec.DeadLetter) == protocol.NoDeadLetter {
+		return fmt.Sprintf("%s keeps no dead letters, so it still delivers at most %s although the new filter excludes them", queue.Spec.Name, jobs)
+	}
+	return fmt.Sprintf("this change makes dead letters of at most %s of %s: those that do not match the new filter", jobs, queue.Spec.Name)
 }
 
 // withUnreachedJobs returns a queue's description with an upper bound of its ready jobs. After a rewind, the counts of

@@ -54,7 +54,7 @@ func (b *BacklogStep) Record(waiting []uint64) (r protocol.FilterRecord, filtere
 	return r, filtered
 }
 
-// stepBacklog examines the next part of a queue's Backlog, and ends the waiting jobs in it that do not match.
+// stepBacklog examines the next part of a queue's Backlog, and passes the result to Locked.LogBacklog.
 func (s *Scanner) stepBacklog(queue Selector) (left outcome, err error) {
 	if !s.hasBacklog.Load() {
 		return left, nil

@@ -105,6 +105,11 @@ func (f *Filter) UnmatchedValues(mostBytes int) (values []string, compared uint6
 // ranges get their FILTER record later, so that a rare match does not cause a record for every publish.
 func (f *Filter) Unrecorded() uint64 { return f.scanned - f.examined }
 
+// isCurrent reports whether a round would change nothing, because all messages before stable are recorded and announced.
+func (f *Filter) isCurrent(stable uint64) bool {
+	return f.announced >= stable && f.Unrecorded() == 0 && f.lag == lag{reachedEnd: true}
+}
+
 // Behind reports whether readable messages were left when the scanner last stopped reading for this filter.
 func (f *Filter) Behind() bool { return f.lag.goal != 0 }
 

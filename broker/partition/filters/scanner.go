@@ -108,7 +108,7 @@ func (s *Scanner) Start() {
 // Failing reports whether the log cannot be read or written now.
 func (s *Scanner) Failing() bool { return s.failing.Load() }
 
-// plan prepares a round: it returns a scan for each queue with a filter, and the offset up to which they may read. The
+// plan prepares a round: it returns a scan for each filter that has work, and the offset up to which they may read. The
 // scans are sorted by position, so that neighbors can share a read. Those whose filter may be outdated come last,
 // because they must not read. If no queue has a filter, the scanner is marked as unused.
 func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
@@ -117,8 +117,14 @@ func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
 		return nil, 0, err
 	}
 	defer st.Unlock()
+	stable = s.tracker.Stable().Offset
+	inUse := false
 	var outdated []scan
 	for q := range st.FilteredQueues() {
+		inUse = true
+		if q.Filter.isCurrent(stable) && !q.Backlog.Pending() {
+			continue
+		}
 		if c := newScan(st, q); c.outdated {
 			outdated = append(outdated, c)
 		} else {
@@ -128,9 +134,9 @@ func (s *Scanner) plan() (scans []scan, stable uint64, err error) {
 	slices.SortFunc(scans, byPosition)
 	slices.SortFunc(outdated, byPosition)
 	scans = append(scans, outdated...)
-	s.inUse.Store(len(scans) > 0)
+	s.inUse.Store(inUse)
 	s.hasBacklog.Store(slices.ContainsFunc(scans, func(c scan) bool { return c.hasBacklog }))
-	return scans, s.tracker.Stable().Offset, nil
+	return scans, stable, nil
 }
 
 // planFor prepares a step for one queue, on behalf of a request that needs it to be current. That queue's scan comes

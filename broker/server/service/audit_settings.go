@@ -34,10 +34,10 @@ func altersTopic(op protocol.Opcode) bool {
 	return op == protocol.OpTopicAlter || op == protocol.OpTopicRedefine
 }
 
-// filtersBacklog reports whether a request gives a queue a filter that ends the waiting jobs that do not match.
+// filtersBacklog reports whether a request gives a queue a filter that discards the waiting jobs that do not match.
 func (s Session) filtersBacklog(r Request) bool {
 	altersQueue := r.Opcode == protocol.OpSubscriptionCreate && r.Flags&protocol.SubscriptionAlter != 0
-	if !altersQueue {
+	if !altersQueue || r.Flags&protocol.SubscriptionDiscard == 0 {
 		return false
 	}
 	var spec protocol.SubscriptionSpec

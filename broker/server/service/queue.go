@@ -26,6 +26,10 @@ var _ = serve(protocol.OpSubscriptionCreate, func(c *call, m *protocol.Subscript
 	if err := m.Check(); err != nil {
 		return nil, err
 	}
+	discards := c.flags&protocol.SubscriptionDiscard != 0
+	if discards && !c.mayRemoveJobs(m.Name) {
+		return nil, c.gate.Denied(c.opcode.String(), protocol.RightDelete, access.ResourceGroup, m.Name)
+	}
 	// A missing topic is created, so that a worker can start before the first producer. That needs only the
 	// rights for the subscription, but deny rules and the user's quota apply.
 	topic := c.key
@@ -36,7 +40,7 @@ var _ = serve(protocol.OpSubscriptionCreate, func(c *call, m *protocol.Subscript
 		return nil, err
 	}
 	if t, err := c.Broker.Topic(topic); err == nil && c.flags&protocol.SubscriptionAlter != 0 {
-		if err := t.LabelBacklog(c.ctx, m, !c.mayRemoveJobs(m.Name)); err != nil {
+		if err := t.LabelBacklog(c.ctx, m, discards); err != nil {
 			return nil, Interrupted(c.ctx, err)
 		}
 	}

@@ -262,9 +262,9 @@ class Client:
         return WithdrawnRewind(answer["waiting"], answer["messages"])
 
     def filter_backlog(self, topic: str, queue: str, *, dry_run: bool = False) -> int:
-        """Ends the waiting jobs that do not match the queue's filter, and returns their number.
+        """Discards the waiting jobs that do not match the queue's filter, and returns their number.
 
-        A new filter does not apply to the jobs that the queue already has. With `dry_run`, they are only counted.
+        A queue without dead letters keeps such jobs when its filter narrows. With `dry_run`, they are only counted.
         """
         request = Request("POST", topic_path(topic, "queues", queue, "filter-backlog"), {"dry_run": dry_run})
         return int(parse(self._session().http.send(request, idempotent=True).body)["filtered"])

@@ -163,10 +163,10 @@ class Blocking(unittest.TestCase):
         with self.assertRaisesRegex(MillraceError, r"probably mean type=a\.\*"):
             self.client.ensure_queue(self.topic, "q", match="type=a.>")
         self.client.ensure_queue(self.topic, "q", match="type=a.*")
-        self.assertTrue(self.client.status(self.topic, "q", unwanted).filtered)
+        self.assertEqual(self.client.wait(self.topic, "q", unwanted, timeout=30).state, "dead")
         self.assertEqual(self.client.filter_backlog(self.topic, "q"), 0)
         info = self.client.describe_queue(self.topic, "q")
-        self.assertEqual((info.acked, info.filtered), (0, 1))
+        self.assertEqual((info.acked, info.filtered), (0, 0))
 
     def test_a_handler_sees_the_header_that_the_filter_has_read(self) -> None:
         path = f"/v1/topics/{self.topic}/messages?header=type:a&header=type:b&header=x:1&header=x:2"

@@ -236,8 +236,8 @@ export class Client {
   }
 
   /**
-   * Ends the waiting jobs that do not match the queue's filter, and returns their number. A new filter does not apply to
-   * the jobs that the queue already has. With `dryRun`, they are only counted.
+   * Discards the waiting jobs that do not match the queue's filter, and returns their number. A queue without dead
+   * letters keeps such jobs when its filter narrows. With `dryRun`, they are only counted.
    */
   async filterBacklog(topic: string, queue: string, { dryRun = false, signal, ...rest }: { dryRun?: boolean } & Abortable = {}): Promise<number> {
     refuseUnknown(rest);

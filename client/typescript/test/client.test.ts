@@ -96,8 +96,8 @@ await test('a new filter is applied to the backlog, and a handler sees the heade
   await client.request('POST', '/v1/topics/backlog/messages?header=type:a&header=type:b&header=x:1&header=x:2', {});
   const match = 'type=a,c.*';
   await client.ensureQueue('backlog', 'q', {}, { match });
-  const { acked, filtered } = await client.describeQueue('backlog', 'q');
-  assert.deepEqual([acked, filtered], [0, 1]);
+  const { acked, filtered, ready } = await client.describeQueue('backlog', 'q');
+  assert.deepEqual([acked, filtered, ready], [0, 0, 1]);
   assert.equal(await client.filterBacklog('backlog', 'q'), 0);
   const stop = new AbortController();
   const seen: unknown[] = [];

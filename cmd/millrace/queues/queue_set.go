@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -126,7 +127,7 @@ var Set = cli.Command{
 		"If the change removes unfinished jobs, as latest=yes or retain=no can, the command says how many and asks for the queue's name, unless --yes is given. " +
 		"It also asks before a higher revision resets a setting, unless --complete is given.\n" +
 		"# Filters\n" +
-		"A new --match also ends the waiting jobs that do not match. Filtered messages come back only with queues rewind.",
+		"A new --match makes dead letters of the waiting jobs that do not match, and --filter-backlog discards them instead. Filtered messages come back only with queues rewind.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: "millrace queues set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -135,7 +136,7 @@ var Set = cli.Command{
 		o.settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		o.match.Register(fs)
-		backlog := fs.Bool("filter-backlog", false, "end the waiting jobs that do not match the filter, if its change has left them")
+		backlog := fs.Bool("filter-backlog", false, "discard the waiting jobs that do not match the filter, without dead letters")
 		agree := verb.ConsentFlags(fs, "changed")
 		complete := fs.Bool("complete", false, "return what is not named to its default, also the filter; a pause stays; a higher revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
@@ -229,6 +230,10 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 			after.Spec.DeadLetter = spec.DeadLetter
 		}
 		after.Spec.Match = cmp.Or(spec.Match, before.Spec.Match)
+	case how.filtersBacklog:
+		if after, err = raw.Of(cl).AlterAndDiscard(ctx, c.Args[0], declared, how.complete); err != nil {
+			return err
+		}
 	case how.complete:
 		if after, err = cl.DeclareSubscription(ctx, c.Args[0], declared); err != nil {
 			return err

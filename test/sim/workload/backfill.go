@@ -127,12 +127,11 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
 		return err
 	}
-	if len(w.history.Queues)%2 == 0 {
-		filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
-		w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
-		if err != nil {
-			return err
-		}
+	// The queue keeps no dead letters, so the change has left its jobs.
+	filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
+	w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
+	if err != nil {
+		return err
 	}
 	if info, err := w.admin.DescribeSubscription(ctx, w.topic, spec.Name); err == nil && info.Counts.Filtered() > 0 {
 		w.Reach("waiting job filtered")

@@ -37,12 +37,12 @@ var filterCases = []testCase{
 		s.ran("paid#1", "sent#1", "lost#1")
 	}},
 
-	{"a new filter ends the waiting jobs that do not match", []Feature{Queues, Filters, Matching}, func(s *scene) {
+	{"a new filter makes dead letters of the waiting jobs that do not match", []Feature{Queues, Filters, Matching}, func(s *scene) {
 		s.queue("q")
 		s.publishEvents("placed", "refunded", "placed")
 		s.alterQueue("q", "match=h=refunded")
 		s.work(Worker{Match: "h=refunded"})
-		s.awaitFiltered("q", 2, counts{Acked: 1})
+		s.awaitCounts("q", counts{Acked: 1, Dead: 2})
 		s.awaitRuns(1)
 		s.ran("refunded#1")
 	}},
