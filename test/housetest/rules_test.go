@@ -25,6 +25,7 @@ var rules = []rule{
 	{"clock at the edges", checkClock},
 	{"one way to append", checkAppends},
 	{"one way to a queue", checkQueueLookups},
+	{"one exit from a queue", checkExits},
 	{"ignored errors", checkIgnored},
 	{"text of errors", checkErrorText},
 	{"published variables", checkPublished},
