@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
-	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
 // previewSite gives the topic t a random history. The bits of the seed choose its features.

@@ -121,7 +121,11 @@ exec "$NODE" test/client.test.js`,
 }
 
 // outdatedTests are the tests of the released clients that expect a default which the changelog replaces.
-var outdatedTests = []string{}
+var outdatedTests = []string{
+	// The jobs that a new filter excludes become dead letters.
+	"test_a_new_filter_applies_to_the_backlog",
+	"a new filter is applied to the backlog, and a handler sees the header that it has read",
+}
 
 // skipOutdatedTests disables those tests in the checked-out clients.
 func skipOutdatedTests(t *testing.T, dir string) {

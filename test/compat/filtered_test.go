@@ -46,10 +46,14 @@ func (u unfinished) finishFiltered(committed bool) {
 // upgradedRounds are the rounds of the upgrade tests in which today's broker can be the one that changes a filter.
 var upgradedRounds = []string{"mixed", "checkpointed", "logged", "complete"}
 
-// filteredItsBacklog reports whether today's broker narrowed the filter of the queue changed, and so ended its first job.
-// If a release narrowed it, that job must stay.
+// filteredItsBacklog reports whether narrowing the filter of the queue changed has ended its first job. Release 0.10.0
+// discards that job, and today's broker makes it a dead letter. If an earlier release narrowed it, the job must stay.
 func (u unfinished) filteredItsBacklog() bool {
-	return slices.Contains(upgradedRounds, u.round) && statusOf(u.t, u.c, u.named("payments"), "changed", client.JobAt(0, 0)).Filtered
+	if !u.release.Since("0.10.0") && !slices.Contains(upgradedRounds, u.round) {
+		return false
+	}
+	first := statusOf(u.t, u.c, u.named("payments"), "changed", client.JobAt(0, 0))
+	return first.Filtered || first.State == protocol.StateDead
 }
 
 // finishQueue requires that a queue of the topic payments has this filter, and exactly these jobs.
@@ -59,7 +63,11 @@ func (u unfinished) finishQueue(name, filter string, jobs []string) {
 	info, err := u.c.DescribeSubscription(u.t.Context(), topic, name)
 	require.NoError(u.t, err)
 	require.Equal(u.t, filter, info.Spec.Match, name)
-	require.Equal(u.t, protocol.QueueCounts{Accepted: info.Counts.Accepted, Acked: info.Counts.Acked}, info.Counts, "%s has other jobs", name)
+	ended := protocol.QueueCounts{Accepted: info.Counts.Accepted, Acked: info.Counts.Acked}
+	if statusOf(u.t, u.c, topic, name, client.JobAt(0, 0)).State == protocol.StateDead { // see filteredItsBacklog
+		ended.Dead = 1
+	}
+	require.Equal(u.t, ended, info.Counts, "%s has other jobs", name)
 }
 
 // finishDeadSteps requires that one redrive completes the failed flow, and leaves the letter of the cancelled one.

@@ -37,10 +37,10 @@ func (u unfinished) finishReplay() {
 func (u unfinished) finishWaitingRewind() {
 	t, topic := u.t, u.named("views")
 	require.Equal(t, protocol.QueueCounts{Accepted: 4, Acked: 3, Leased: 1}, u.counts(topic, "waiting"))
-	// Queue.Cancel would repeat its request, because the replay makes the job ready again.
+	// Queue.Cancel would repeat its request, because the job is ready again until the replay leaves it out.
 	leased := jobwire.Selection{Name: "waiting", Offsets: []uint64{3}}
 	require.NoError(t, raw.Of(u.c).Ask(t.Context(), protocol.OpMessageCancel, topic, &leased, nil))
-	require.Equal(t, []string{"b#1", "c#1", "d#1"}, workOn(t, u.c, topic, "waiting", 3))
+	require.Equal(t, []string{"b#1", "c#1"}, workOn(t, u.c, topic, "waiting", 2))
 }
 
 func (u unfinished) counts(topic, queue string) protocol.QueueCounts {
