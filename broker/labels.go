@@ -8,7 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
@@ -103,10 +105,24 @@ func (t *Topic) liveLabels() settingrules.LabelTable {
 	return t.labelTable().Only(func(key settingrules.LabelKey) bool { return live[key] || key == settingrules.TopicLabelKey })
 }
 
-// Define creates a topic with settings and labels, on behalf of the binding.Attempt of ctx.
+// Define creates a topic with settings and labels, on behalf of the binding.Attempt of ctx. It obeys the label
+// settingrules.CopyOf.
 func (b *Broker) Define(ctx context.Context, topic string, m *settingrules.TopicDefinition) error {
-	_, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
-	return err
+	source, isCopy := m.Set[settingrules.CopyOf]
+	if err := protocol.ValidTopic(source); isCopy && err != nil {
+		return err
+	}
+	t, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
+	if err != nil || !isCopy {
+		return err
+	}
+	// A missing source is no error, which would tell any creator of topics whether it exists.
+	origins := []string{source}
+	if original, exists := b.topics.get(source); exists {
+		origins = append(origins, original.originTopics()...)
+	}
+	_, err = b.catalog.addOrigins(t, origins)
+	return rpc.UnknownOutcome(err) // the topic was created
 }
 
 // Redefine changes the settings and labels of a topic in one step. It obeys the binding.Scope of ctx.

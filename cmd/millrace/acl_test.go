@@ -166,3 +166,16 @@ allow,broker,kafka:cluster-action,cluster,exact,*
 		require.Empty(t, c.admin("acl ls -o json").stdout)
 	})
 }
+
+func TestAReplayPassesTheDenyRulesOfItsSourceToANewTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := startACLCluster(t)
+		c.admin("user add analyst --role consumer --new-password -", "acl add analyst read topic:orders --deny")
+		c.admin("produce orders secret", "produce open public")
+		c.admin("replay orders --into copy", "replay copy --into second", "replay open --into open-copy")
+		for _, topic := range []string{"copy", "second"} {
+			require.Contains(t, c.as("analyst", "consume "+topic).stderr, "DENIED", topic)
+		}
+		require.Equal(t, "public\n", c.as("analyst", "consume open-copy").stdout)
+	})
+}

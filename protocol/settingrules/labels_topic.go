@@ -5,6 +5,10 @@ import "github.com/millrace-mq/millrace/protocol"
 // TopicLabelKey is the LabelKey of a topic's own labels, which have the limits of a subscription's.
 const TopicLabelKey LabelKey = "topic"
 
+// CopyOf is the label that names the topic whose messages a new topic will hold. With it, TOPIC_DEFINE makes the deny
+// rules of that topic apply to the new one too.
+const CopyOf = "copy.of"
+
 // TopicDefinition has the settings and labels of a topic, which change in one step; TOPIC_DEFINE creates the topic, and
 // TOPIC_REDEFINE changes it.
 //

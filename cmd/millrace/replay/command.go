@@ -29,15 +29,15 @@ var Replay = cli.Command{
 		"expiry time is kept and a past one is dropped. Tombstones stay tombstones. Delayed messages that are not due " +
 		"are not copied.\n" +
 		"Messages with a key go to that key's partition in OTHER. Others keep their partition number, modulo the " +
-		"partitions of OTHER. Each source partition stays in order. A missing OTHER is created with as many partitions " +
-		"as TOPIC.\n" +
+		"partitions of OTHER. Each source partition stays in order. A missing OTHER is created with the settings and " +
+		"the deny rules of TOPIC.\n" +
 		"# Repeating a replay\n" +
 		"A replay reads OTHER first and copies only what is missing, so an interrupted one can be repeated. A lost " +
 		"connection causes no duplicates. If two replays copy the same source partition into the same topic, the later " +
 		"one stops the earlier. Replays of different partitions run side by side.\n" +
 		"# Output and exit codes\n" +
 		"With -o json: " +
-		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","dry_run","seconds"}; ` +
+		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","delayed","dry_run","seconds"}; ` +
 		`"there" counts the copies that OTHER already had, and "doubled" its second copies.` + "\n" +
 		"The exit code is 6 if there is damage; --skip-corrupt skips it.",
 	Prepare: `seq 1 9 | millrace produce orders -q`,

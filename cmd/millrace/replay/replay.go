@@ -76,6 +76,7 @@ type facts struct {
 	Doubled    int64          `json:"doubled"`
 	Damaged    int            `json:"damaged"`           // places
 	Invalid    int            `json:"invalid,omitempty"` // messages that --skip-invalid skipped
+	Delayed    uint64         `json:"delayed,omitempty"` // messages of the whole source that were not due when it began
 	DryRun     bool           `json:"dry_run"`
 	Seconds    float64        `json:"seconds"`
 }
@@ -95,6 +96,8 @@ type replay struct {
 	stop context.CancelFunc
 
 	topicID, intoID uint64 // of the two topics when it began
+
+	settings protocol.TopicSettings // of the source
 
 	repeated bool // the destination remembers an earlier replay of the source
 
@@ -169,23 +172,22 @@ func (r *replay) print(w io.Writer) {
 	if f.Invalid > 0 {
 		fmt.Fprintf(w, "; skipped %s", cli.Plural(f.Invalid, "invalid record"))
 	}
+	if f.Delayed > 0 {
+		fmt.Fprintf(w, "; left out %s that %s not due", display.Count(f.Delayed, "delayed message"), display.Plural(f.Delayed, "is", "are"))
+	}
 	fmt.Fprintln(w)
 }
 
 // prepare does everything before the first message is copied. It resolves the source ranges, creates a missing
-// destination with the source's partitions and key hash, stops any earlier replay of the same source, and reads the
-// destination's schema. It then scans the destination for existing copies, which must come after stopping
+// destination with the source's settings, stops any earlier replay of the same source, and reads the destination's
+// schema. It then scans the destination for existing copies, which must come after stopping
 // that replay, since it could still add some. A dry run changes nothing.
 func (r *replay) prepare(ctx context.Context) error {
 	if err := r.resolve(ctx); err != nil {
 		return err
 	}
 	if !r.o.dry {
-		into, err := r.cl.DescribeTopic(ctx, r.o.into)
-		if errors.Is(err, protocol.UnknownTopic) {
-			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}, {ID: protocol.SettingKeyHash, Value: uint64(r.hash)}}
-			into, err = r.cl.CreateTopic(ctx, r.o.into, settings, true)
-		}
+		into, err := r.destination(ctx)
 		r.to, r.intoID = uint32(len(into.Partitions)), into.ID
 		r.hash = settingrules.KeyHash(into.Settings)
 		if err == nil {
@@ -201,20 +203,20 @@ func (r *replay) prepare(ctx context.Context) error {
 	return r.findCopies(ctx)
 }
 
-// findCopies finds the messages that the destination already has. It refuses to repeat a replay into a compacted topic:
-// copies that compaction removed would be copied again, which would put an old value after a newer one with the same key.
+// findCopies finds the messages that the destination already has. It refuses to repeat a replay into a compacted topic
+// that has other messages too: copies that those have replaced would be copied again, and hide the newer values.
 func (r *replay) findCopies(ctx context.Context) error {
 	if err := r.dateRanges(ctx); err != nil {
 		return err
 	}
-	compacted, err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
+	mayBeReplaced, err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
 	hasCopies := slices.ContainsFunc(r.facts.Partitions, func(s *offsetRange) bool { return s.seen.any() })
 	switch {
 	case errors.Is(err, protocol.Denied):
 		err = fmt.Errorf("%w; --resume=false copies every message without looking for earlier copies", err)
-	case err == nil && compacted && (r.repeated || hasCopies):
-		err = fmt.Errorf("%s was copied into it before, and it is compacted, so missing copies cannot be told from replaced ones; "+
-			"--resume=false copies the whole range, which is safe if none of it was copied before", r.o.topic)
+	case err == nil && mayBeReplaced && (r.repeated || hasCopies):
+		err = fmt.Errorf("%s was copied into it before, and it is compacted and has had other messages, which a repeat could replace with older values; "+
+			"--resume=false copies the whole range anyway", r.o.topic)
 	}
 	return other(r.o.into, err)
 }
@@ -276,8 +278,8 @@ func (r *replay) fenced(err error) error {
 }
 
 // resolve converts --from and --to to a range of offsets in each source partition, limited to the messages that exist.
-// With --from-snapshot, it fails if that day has no messages. It also notes the source's ID, and its number of
-// partitions and key hash, which apply to the destination if that has to be created.
+// With --from-snapshot, it fails if that day has no messages. It also notes the source's ID, its delayed
+// messages, and its settings, which apply to the destination if that has to be created.
 func (r *replay) resolve(ctx context.Context) error {
 	var only []uint32
 	if r.o.partition != nil {
@@ -323,7 +325,10 @@ func (r *replay) resolve(ctx context.Context) error {
 		r.facts.Partitions = append(r.facts.Partitions, &offsetRange{Partition: from[i].Partition, From: first, To: max(first, end)})
 	}
 	r.to, r.topicID = uint32(len(info.Partitions)), info.ID
-	r.hash = settingrules.KeyHash(info.Settings)
+	r.settings, r.hash = info.Settings, settingrules.KeyHash(info.Settings)
+	if delayed, err := r.cl.ScheduleStats(ctx, r.o.topic); err == nil { // an error only costs the remark
+		r.facts.Delayed = delayed.Waiting
+	}
 	return nil
 }
 
@@ -523,7 +528,7 @@ func (r *replay) frame(ctx context.Context, s *offsetRange, f protocol.Frame, at
 		if rec.Offset < s.From || rec.Offset >= s.To {
 			continue
 		}
-		if s.seen.has(rec.Offset) {
+		if s.seen.covers(rec) {
 			s.There++
 			continue
 		}

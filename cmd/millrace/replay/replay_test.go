@@ -468,37 +468,85 @@ func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 	})
 }
 
-func TestAnotherRangeIntoACompactedTopicIsRefusedAlsoInADryRun(t *testing.T) {
+func keyed(topic, key, value string) client.Message {
+	return client.Message{Topic: topic, Key: []byte(key), Value: []byte(value)}
+}
+
+func compact(t *testing.T, cl *client.Client, topic string) {
+	t.Helper()
+	items, err := cl.CompactTopic(t.Context(), topic, protocol.AllPartitions)
+	require.NoError(t, err)
+	_, err = cl.AwaitCompaction(t.Context(), topic, items, nil)
+	require.NoError(t, err)
+}
+
+var compacted = protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}
+
+func TestAReplayIntoACompactedTopicContinuesAndRestoresNoOldValue(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.CompactRate = -1 }})
 		cl := open(t, b)
 		made(t, cl, "t")
-		made(t, cl, "u", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)})
-		send(t, cl, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("1")}, client.Message{Topic: "t", Key: []byte("b"), Value: []byte("2")})
-		require.EqualValues(t, 2, must(t, b, "t", "--into", "u", "--dry-run").Records)
-		require.EqualValues(t, 1, must(t, b, "t", "--into", "u", "--to", "1").Records)
-		for _, dry := range []string{"--dry-run=true", "--dry-run=false"} {
-			got := talk(t.Context(), b, "t", "--into", "u", "--from", "1", dry)
-			require.Equal(t, cli.ExitRuntime, got.code, dry)
-			require.Contains(t, got.stderr, "--resume=false", dry)
-		}
-		require.EqualValues(t, 1, must(t, b, "t", "--into", "u", "--from", "1", "--resume=false").Records)
+		made(t, cl, "u", compacted, partitions(3))
+		send(t, cl, keyed("t", "first", "0"), keyed("t", "a", "1"), keyed("t", "a", "2"), keyed("t", "b", "3"), keyed("t", "b", "4"))
+		require.EqualValues(t, 3, must(t, b, "t", "--into", "u", "--from", "1", "--to", "4").Records)
+		compact(t, cl, "u")
 		require.Len(t, records(t, cl, "u"), 2)
+
+		require.EqualValues(t, 2, must(t, b, "t", "--into", "u", "--dry-run").Records)
+		require.EqualValues(t, 2, must(t, b, "t", "--into", "u").Records)
+		require.Zero(t, must(t, b, "t", "--into", "u").Records)
+		values := map[string]string{}
+		for _, r := range records(t, cl, "u") {
+			values[string(r.Key)] = string(r.Value)
+		}
+		require.Equal(t, map[string]string{"first": "0", "a": "2", "b": "4"}, values)
 	})
 }
 
-// Copies that compaction removed would look as if they had never been made.
-func TestARepeatIntoACompactedTopicIsRefused(t *testing.T) {
+// Copies that other messages have replaced would look as if they had never been made.
+func TestARepeatIntoACompactedTopicWithOtherMessagesIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.CompactRate = -1 }})
 		cl := open(t, b)
 		made(t, cl, "t")
-		made(t, cl, "u", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact | protocol.CleanupDelete)})
-		send(t, cl, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("1")}, client.Message{Topic: "t", Key: []byte("a"), Value: []byte("2")})
-		require.EqualValues(t, 2, must(t, b, "t", "--into", "u").Records)
+		made(t, cl, "u", compacted)
+		send(t, cl, keyed("t", "a", "old"))
+		require.EqualValues(t, 1, must(t, b, "t", "--into", "u").Records)
+		send(t, cl, keyed("u", "a", "new"))
+		compact(t, cl, "u")
 		got := talk(t.Context(), b, "t", "--into", "u")
 		require.Equal(t, cli.ExitRuntime, got.code)
 		require.Contains(t, got.stderr, "compacted")
-		require.Len(t, records(t, cl, "u"), 2)
+		require.Len(t, records(t, cl, "u"), 1)
+	})
+}
+
+func TestANewDestinationHasTheSettingsOfItsSource(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		cl := open(t, b)
+		made(t, cl, "t", compacted, partitions(3), protocol.Setting{ID: protocol.SettingDeleteRetention, Value: 3_600_000})
+		later := keyed("t", "b", "2")
+		later.Delay = time.Hour
+		send(t, cl, keyed("t", "a", "1"), later)
+		settings := func(topic string) protocol.TopicSettings {
+			info, err := cl.DescribeTopic(t.Context(), topic)
+			require.NoError(t, err)
+			return info.Settings
+		}
+		want := settings("t")
+		_, err := cl.EnsureTopic(t.Context(), "t", client.TopicRequireSubscription(true))
+		require.NoError(t, err)
+
+		got := talk(t.Context(), b, "t", "--into", "u")
+		require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		require.Contains(t, got.stdout, "left out 1 delayed message")
+		require.Equal(t, want, settings("u"))
+
+		must(t, b, "t", "--into", "history", "--include-deleted")
+		require.False(t, compacts(settings("history")))
+		retention, _ := settings("history").Get(protocol.SettingRetention)
+		require.Zero(t, retention)
 	})
 }
