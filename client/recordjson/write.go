@@ -20,6 +20,12 @@ import (
 // Bytes that are no UTF-8 stand in base64 under key_base64 and value_base64. A
 // record without key has key null, a tombstone value null.
 func AppendLine(dst []byte, topic string, partition uint32, r *protocol.Record) []byte {
+	dst = AppendContent(appendPlace(dst, topic, partition, r), r)
+	return append(dst, "}\n"...)
+}
+
+// appendPlace begins the object of a line with the fields that precede the content.
+func appendPlace(dst []byte, topic string, partition uint32, r *protocol.Record) []byte {
 	dst = AppendString(append(dst, `{"topic":`...), []byte(topic))
 	dst = append(dst, `,"partition":`...)
 	dst = strconv.AppendUint(dst, uint64(partition), 10)
@@ -27,8 +33,7 @@ func AppendLine(dst []byte, topic string, partition uint32, r *protocol.Record) 
 	dst = strconv.AppendUint(dst, r.Offset, 10)
 	dst = append(dst, `,"timestamp":"`...)
 	dst = appendRFC3339(dst, r.Timestamp)
-	dst = AppendContent(append(dst, `",`...), r)
-	return append(dst, "}\n"...)
+	return append(dst, `",`...)
 }
 
 // AppendContent appends key, value and headers as fields of an object.
@@ -95,8 +100,12 @@ func plainWords(s []byte) (n int) {
 
 // AppendString appends UTF-8 as a JSON string. Other bytes become U+FFFD.
 func AppendString(dst, s []byte) []byte {
+	return append(appendEscaped(append(dst, '"'), s), '"')
+}
+
+// appendEscaped is AppendString without the quotes.
+func appendEscaped(dst, s []byte) []byte {
 	const hex = "0123456789abcdef"
-	dst = append(dst, '"')
 	from := 0
 	for i := plainWords(s); i < len(s); {
 		c := s[i]
@@ -125,7 +134,7 @@ func AppendString(dst, s []byte) []byte {
 		i += size
 		from = i
 	}
-	return append(append(dst, s[from:]...), '"')
+	return append(dst, s[from:]...)
 }
 
 // RFC3339 writes a time in ns since 1970; what an int64 cannot hold as a number.

@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -72,14 +73,16 @@ type jsonRecords struct {
 
 // print writes a message as one line of JSON. A queue's message also gets its attempt and its priority ("lane"); any
 // other message gets the priority only if that is not normal.
-func (p *jsonRecords) print(r *client.Record) error {
-	p.line = record.AppendJSON(p.line[:0], r.Topic, r.Partition, &r.Record)
+func (p *jsonRecords) print(r *client.Record) (err error) {
+	if p.line, err = recordjson.StreamLine(p.out, p.line[:0], r.Topic, r.Partition, &r.Record); err != nil {
+		return err
+	}
 	if p.attempt != 0 {
 		p.line = fmt.Appendf(bytes.TrimSuffix(p.line, []byte("}\n")), ",\"attempt\":%d,\"lane\":%q}\n", p.attempt, r.Lane)
 	} else if r.Lane != client.Normal {
 		p.line = fmt.Appendf(bytes.TrimSuffix(p.line, []byte("}\n")), ",\"lane\":%q}\n", r.Lane)
 	}
-	_, err := p.out.Write(p.line)
+	_, err = p.out.Write(p.line)
 	return err
 }
 
