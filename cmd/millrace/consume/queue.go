@@ -108,7 +108,18 @@ const (
 	maxKept = 1000
 	// prefetch is how many messages are fetched ahead of printing.
 	prefetch = 256
+	// prefetchBytes limits them further in a topic that allows larger messages than the default.
+	prefetchBytes = 32 << 20
 )
+
+// prefetchFor returns how many messages of a topic with these settings are fetched ahead of printing.
+func prefetchFor(topic protocol.TopicSettings) int64 {
+	largest, _ := topic.Get(protocol.SettingMaxMessageBytes)
+	if largest <= protocol.SettingMaxMessageBytes.Spec().Default {
+		return prefetch
+	}
+	return int64(max(1, prefetchBytes/largest))
+}
 
 // consumeQueue is consume with --queue. It creates the queue if necessary, and then prints its messages or runs --exec
 // for each.
@@ -193,11 +204,12 @@ func (w *worker) ensureQueue(ctx context.Context) error {
 // it also limits the run to the messages that are ready now, because the worker would otherwise receive the released
 // ones again.
 func (w *worker) window(ctx context.Context) (int, error) {
-	window := int64(prefetch)
-	if w.o.exec != "" {
-		window = w.o.queue.workers
-	}
 	if !w.o.queue.noAck {
+		window := w.o.queue.workers
+		if w.o.exec == "" {
+			topic, _ := w.client.DescribeTopic(ctx, w.c.Args[0]) // the consumer reports an error that matters
+			window = prefetchFor(topic.Settings)
+		}
 		if w.maxMessages > 0 {
 			window = min(window, w.maxMessages)
 		}
