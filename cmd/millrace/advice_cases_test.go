@@ -220,6 +220,15 @@ var queueAdvice = []adviceCase{
 		u.run("queues purge t q --yes")
 		u.receives("t", "q")
 	}},
+	{"when an earlier queue of that name was removed", func(u *user) {
+		u.run("produce t finished", "consume t --queue 'my q' -n 1")
+		testenv.Sleep(settle)
+		u.run("queues rm t 'my q' --yes", "produce t new")
+		u.try("queues create t 'my q'")
+		u.receives("t", "my q", "new")
+		u.confirms("queues rewind")
+		u.receives("t", "my q", "finished", "new")
+	}},
 	{"requires a queue and has none", func(u *user) {
 		u.run("topics create t destination=yes")
 		u.try("produce t job")

@@ -37,6 +37,16 @@ func FullWarning(ctx context.Context, meter BacklogMeter, topic string, created 
 		created.Name, display.Count(b.Largest, "message"), topic, b.Partition, b.Share)
 }
 
+// SuccessorNotice tells the user if a queue starts where a removed one of its name has ended, although the request asked
+// for the oldest message. It is empty otherwise.
+func SuccessorNotice(topic string, requested, created *protocol.SubscriptionSpec) string {
+	if requested.From.Kind != protocol.PositionStart || created.From.Kind != protocol.PositionTime {
+		return ""
+	}
+	return fmt.Sprintf("queue %s starts at %s, when an earlier queue of that name was removed; to run older messages again: millrace queues rewind %s %s --to start",
+		created.Name, created.From, topic, display.ShellWord(created.Name))
+}
+
 // RewindAdvice tells the user how to get the messages that a queue's earlier filter kept out, if the new filter would
 // accept more. A change of filter does not bring them back by itself. The result is empty if the new filter accepts
 // nothing more.

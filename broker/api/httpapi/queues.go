@@ -234,6 +234,7 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
 	q := in.applied(a, in.Topic, &spec, &info)
 	if err == nil && !existed {
+		q.warn(settingrules.SuccessorNotice(in.Topic, &spec, &info.Spec))
 		q.warn(settingrules.FullWarning(a.ctx, a.Client, in.Topic, &spec))
 		q.warn(settingrules.UnfilteredWarning(a.ctx, a.Client, in.Topic, &spec))
 	}

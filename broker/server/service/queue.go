@@ -59,7 +59,7 @@ var _ = serve(protocol.OpSubscriptionDelete, func(c *call, m *protocol.Subscript
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
-	return nil, Interrupted(c.ctx, c.Broker.DeleteSubscription(c.ctx, c.key, m.Name))
+	return nil, Interrupted(c.ctx, c.Broker.RetireSubscription(c.ctx, c.key, m.Name))
 })
 
 // On one node, the partial requests are the ordinary ones.

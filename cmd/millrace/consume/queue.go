@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // queueOptions are the flags of consume that go with --queue.
@@ -191,6 +192,10 @@ func (w *worker) ensureQueue(ctx context.Context) error {
 	w.remember(info)
 	if topicMissing {
 		w.c.Notice("created topic %s", topic)
+	}
+	if notice := settingrules.SuccessorNotice(topic, &spec, &info.Spec); notice != "" {
+		w.c.Notice("%s", notice)
+		return nil
 	}
 	from := "the start"
 	if w.o.from != "" {

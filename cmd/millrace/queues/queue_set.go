@@ -30,7 +30,7 @@ var Create = cli.Command{
 	Help: "# Settings\n" +
 		"Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace queues create emails mailer --visibility 1m " +
 		"max_attempts=10. Omitted settings take their defaults. The queue starts at the start of the topic, or at --from " +
-		"(millrace help positions), which is resolved once in each partition. Prints the queue as queues show does.\n" +
+		"(millrace help positions), which is resolved once in each partition. Under the name of a removed queue, the start is where that one ended. Prints the queue as queues show does.\n" +
 		verb.MatchHelp,
 	Prepare: `millrace topics create emails`,
 	Examples: "millrace queues create emails mailer --visibility 1m --max-attempts 10 # gets existing and new messages\n" +
@@ -62,6 +62,9 @@ var Create = cli.Command{
 				}
 				warnIfOutdated(c, &spec, &info)
 				if isNew := before != nil; isNew {
+					if notice := settingrules.SuccessorNotice(c.Args[0], &spec, &info.Spec); notice != "" {
+						c.Notice("%s", notice)
+					}
 					if warning := settingrules.FullWarning(ctx, cl, c.Args[0], &spec); warning != "" {
 						c.Notice("warning: %s", warning)
 					}
