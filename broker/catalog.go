@@ -485,7 +485,7 @@ func (b *Broker) checkTopicLimit(more int, why purpose) error {
 
 // CheckRoom returns the error that the limits on topics and partitions would give if the topic were created with these
 // settings, or altered to them, or else that of CheckRerouting. It changes nothing.
-func (b *Broker) CheckRoom(topic string, settings protocol.TopicSettings) error {
+func (b *Broker) CheckRoom(topic string, settings protocol.TopicSettings, accepted settingrules.Reordering) error {
 	t, exists := b.topics.get(topic)
 	base := b.topicDefaults()
 	if exists {
@@ -500,9 +500,9 @@ func (b *Broker) CheckRoom(topic string, settings protocol.TopicSettings) error 
 		return cmp.Or(b.checkTopicLimit(1, forClients), b.checkPartitionLimit(total, forClients))
 	}
 	if s.Partitions <= t.Settings().Partitions {
-		return t.CheckRerouting(settings)
+		return t.CheckRerouting(settings, accepted)
 	}
-	return cmp.Or(b.checkPartitionLimit(total-t.Settings().Partitions, forClients), t.CheckRerouting(settings))
+	return cmp.Or(b.checkPartitionLimit(total-t.Settings().Partitions, forClients), t.CheckRerouting(settings, accepted))
 }
 
 // newID returns a random ID for a new topic, and reserves it. It avoids the IDs of all directories that the broker has
@@ -598,7 +598,7 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 	if err != nil {
 		return nil, err
 	}
-	if err := t.CheckRerouting(changes.Settings); err != nil {
+	if err := t.CheckRerouting(changes.Settings, changes.Reordering); err != nil {
 		return nil, err
 	}
 	if err := b.checkRoomFor(s.Partitions-old.Partitions, forClients); err != nil {

@@ -7,15 +7,16 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // CheckRerouting refuses to add partitions or change key_hash if that would harm a partition on this node. Keys and
-// message IDs then go to other partitions, which lack their earlier messages: a queue would run the jobs of a key out of
+// message IDs then go to other partitions, which lack their earlier messages: a queue or group would get them out of
 // order, compaction would keep a key's old value, and after a change of key_hash a repeated ID would be stored again. The
 // topic's settings count as they will be after the changes. A partition that could not be opened is assumed to be harmed.
 //
 // Errors: protocol.BadRequest.
-func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
+func (t *Topic) CheckRerouting(changes protocol.TopicSettings, accepted settingrules.Reordering) error {
 	// A request with an older revision changes nothing.
 	if t.outdates(changes) {
 		return nil
@@ -26,7 +27,7 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 		return nil
 	}
 	for _, p := range t.Partitions() {
-		if err := t.checkReroutingOf(p, &s); err != nil {
+		if err := t.checkReroutingOf(p, &s, accepted); err != nil {
 			return err
 		}
 	}
@@ -34,11 +35,11 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 }
 
 // checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.
-func (t *Topic) checkReroutingOf(p *Partition, s *Settings) error {
+func (t *Topic) checkReroutingOf(p *Partition, s *Settings, accepted settingrules.Reordering) error {
 	unavailable := p.PartLog().Unavailable()
 	switch {
 	case unavailable == nil:
-		if err := p.CheckMovingKeys(s); err != nil {
+		if err := p.CheckMovingKeys(s, accepted); err != nil {
 			return err
 		}
 		if s.KeyHash == t.Settings().KeyHash {

@@ -96,14 +96,31 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 
 // AlterTopic changes the settings named; the others keep their values. Build them with TopicSettings.
 func (c *Client) AlterTopic(ctx context.Context, name string, settings protocol.TopicSettings) (protocol.TopicInfo, error) {
+	return c.alterTopic(ctx, name, settings, settingrules.ReorderNone)
+}
+
+// AlterTopicAllowingReorder is AlterTopic for a change of partitions or key_hash that the broker would refuse to protect
+// the order of keys. Groups and queues may then get a key's later messages before or together with its earlier ones.
+func (c *Client) AlterTopicAllowingReorder(ctx context.Context, name string, settings protocol.TopicSettings) (protocol.TopicInfo, error) {
+	return c.alterTopic(ctx, name, settings, settingrules.ReorderAll)
+}
+
+func (c *Client) alterTopic(ctx context.Context, name string, settings protocol.TopicSettings, accepted settingrules.Reordering) (protocol.TopicInfo, error) {
 	if err := settingrules.KnownTopicSettings(settings).Check(); err != nil {
+		return protocol.TopicInfo{}, err
+	}
+	if err := protocol.ValidTopic(name); err != nil {
 		return protocol.TopicInfo{}, err
 	}
 	if err := c.checkLimits(ctx, name, settings); err != nil {
 		return protocol.TopicInfo{}, err
 	}
 	c.warnOfNanoseconds(name, settings)
-	info, err := c.topicInfo(ctx, protocol.OpTopicAlter, name, settings.AppendTo(nil))
+	var info protocol.TopicInfo
+	reply, err := c.link.Request(ctx, protocol.OpTopicAlter, uint16(accepted), name, settings.AppendTo(nil))
+	if err == nil {
+		err = info.Decode(reply)
+	}
 	c.warnIfOutdated(settingrules.CompareTopicRevision(settings, info.Settings), "topic", name)
 	return info, err
 }

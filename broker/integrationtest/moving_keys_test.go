@@ -59,6 +59,8 @@ func TestTheKeysOfACompactedTopicDoNotMove(t *testing.T) {
 		require.NoError(t, err, "it is empty")
 		publishTo(t, c, 5, 5, 1)
 		requireKeysStay(t, c, "it is compacted")
+		_, err = c.AlterTopicAllowingReorder(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: manyPartitions + 1}})
+		require.ErrorContains(t, err, "it is compacted")
 	})
 }
 
@@ -68,4 +70,47 @@ func TestKeysMoveUnderAQueueThatIgnoresThem(t *testing.T) {
 		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
 		require.NoError(t, err)
 	})
+}
+
+func TestKeysMoveOnlyAfterGroupsHaveReadThem(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		publishTo(t, c, 0, 5, 3)
+		seekGroup(t, c, protocol.Start)
+		requireKeysStay(t, c, `the group "g" has unread messages with keys`)
+
+		seekGroup(t, c, protocol.End)
+		jobQueue(t, c, 500) // it publishes messages without keys
+		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
+		require.NoError(t, err)
+	})
+}
+
+func TestKeysMoveIfTheCallerGivesUpTheirOrder(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		jobQueue(t, c, 0, client.KeyInFlight(1))
+		publishTo(t, c, 0, 5, 3)
+		seekGroup(t, c, protocol.Start)
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "jobs", Key: []byte("k"), Delay: 30 * 24 * time.Hour})
+		require.NoError(t, err)
+		require.NoError(t, p.Close(t.Context()))
+		requireKeysStay(t, c, "--allow-reorder")
+
+		more := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: manyPartitions + 1}}
+		info, err := c.AlterTopicAllowingReorder(t.Context(), "jobs", more)
+		require.NoError(t, err)
+		require.Len(t, info.Partitions, manyPartitions+1)
+	})
+}
+
+// seekGroup moves the group g in all partitions of the topic jobs.
+func seekGroup(t *testing.T, c *client.Client, to protocol.Position) {
+	t.Helper()
+	var items []protocol.OffsetsItem
+	for n := range uint32(manyPartitions) {
+		items = append(items, protocol.OffsetsItem{Partition: n, Position: to})
+	}
+	_, err := c.SeekGroup(t.Context(), "g", "jobs", items, false)
+	require.NoError(t, err)
 }

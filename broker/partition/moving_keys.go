@@ -7,7 +7,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
+	"github.com/millrace-mq/millrace/storage/offset"
 )
 
 // This file decides whether a partition can do without the later messages of its keys, before a change of the topic sends
@@ -30,20 +33,71 @@ func KeySetting(s protocol.SubscriptionSettings) string {
 }
 
 // CheckMovingKeys refuses the settings after, which move keys to other partitions, if the partition has messages that
-// must meet the later ones of their key: any message of a compacted topic, or an unfinished job of a queue with a
-// KeySetting.
+// must meet the later ones of their key: any message of a compacted topic, an unfinished job of a queue with a
+// KeySetting, or a message with a key that a group has yet to read. accepted waives the last two.
 //
 // Errors: protocol.BadRequest; those of the state.
-func (p *Core) CheckMovingKeys(after *catalog.Settings) error {
+func (p *Core) CheckMovingKeys(after *catalog.Settings, accepted settingrules.Reordering) error {
 	if after.Cleanup&protocol.CleanupCompact != 0 {
 		return p.checkEmpty(after)
 	}
-	for _, q := range p.listQueues() {
-		if err := p.checkDrained(q.generation); err != nil {
-			return err
+	if accepted&settingrules.ReorderQueues == 0 {
+		for _, q := range p.listQueues() {
+			if err := p.checkDrained(q.generation, after); err != nil {
+				return err
+			}
 		}
 	}
+	if accepted&settingrules.ReorderGroups == 0 {
+		return p.checkGroupsCaughtUp(after)
+	}
 	return nil
+}
+
+// checkGroupsCaughtUp refuses to move keys while the group that is furthest behind has unread messages with keys.
+func (p *Core) checkGroupsCaughtUp(after *catalog.Settings) error {
+	end := p.tracker.Stable().Offset
+	slowest, unreadFrom := "", end
+	for _, group := range p.Groups().Entries() {
+		next := group.State().Committed
+		if next == offset.None { // it owns the partition, and may start at the oldest message
+			next = 0
+		}
+		if next < unreadFrom {
+			slowest, unreadFrom = group.Group(), next
+		}
+	}
+	if !p.endsWithKeys(max(unreadFrom, p.partLog.Start()), end) {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Setting: settingrules.UnreadByGroup,
+		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while the group %q has unread messages with keys, because it could get a key's later messages first",
+			p.topic.Name(), slowest),
+		Hint: "stop publishing, let the group catch up, and try again; " + p.reorderAdvice(after)}
+}
+
+// The bounds of the sample that tells whether unread messages have keys.
+const (
+	keySampleMessages = 100
+	keySampleBytes    = 1 << 20
+)
+
+// endsWithKeys reports whether one of the last messages from one offset to another has a key, and is meant for groups.
+func (p *Core) endsWithKeys(from, to uint64) bool {
+	records := logread.Cursor{Reader: p.log.FrameReader()}
+	defer records.Reader.Close()
+	for at := max(from, to-min(to, keySampleMessages)); at < to && records.Bytes < keySampleBytes; at++ {
+		if record := records.At(at); record.Key != nil && records.Addressee == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// reorderAdvice names the command that moves the keys despite a refusal.
+func (p *Core) reorderAdvice(after *catalog.Settings) string {
+	return fmt.Sprintf("or give up the order of the keys that move: millrace topics set %s partitions=%d key_hash=%s --allow-reorder",
+		p.topic.Name(), after.Partitions, after.KeyHash)
 }
 
 // checkEmpty refuses to move the keys of a compacted topic, unless the partition has no message.
@@ -64,7 +118,7 @@ func (p *Core) checkEmpty(after *catalog.Settings) error {
 }
 
 // checkDrained refuses to move the keys of a queue with a KeySetting while it has jobs, or publishers that are running.
-func (p *Core) checkDrained(generation uint32) error {
+func (p *Core) checkDrained(generation uint32, after *catalog.Settings) error {
 	opened := p.openQueue(context.Background(), numbered(generation), toCount)
 	st, err := p.openAvailable()
 	if err != nil {
@@ -89,7 +143,7 @@ func (p *Core) checkDrained(generation uint32) error {
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions",
 		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while its queue %q %s, because the setting %s would not hold for a key that moves",
 			p.topic.Name(), q.spec.Name, obstacle, KeySetting(q.spec.Settings)),
-		Hint: fmt.Sprintf("stop publishing for at least %v, let the workers finish all jobs, and try again", publishersStopped)}
+		Hint: fmt.Sprintf("stop publishing for at least %v, let the workers finish all jobs, and try again; %s", publishersStopped, p.reorderAdvice(after))}
 }
 
 // hasUnfinishedJobs also counts the messages that the queue has not taken yet, such as those of open transactions.

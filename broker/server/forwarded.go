@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/nodeop"
 	"github.com/millrace-mq/millrace/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // ServeForwarded serves a connection that another node of the cluster opened for one of its clients. The caller has
@@ -268,7 +269,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		if err := changes.Decode(e.Args); err != nil || len(led) == 0 {
 			return result, err
 		}
-		if err := led[0].Topic().CheckRerouting(changes); err != nil {
+		if err := led[0].Topic().CheckRerouting(changes, settingrules.Reordering(e.Flags)); err != nil {
 			return result, err
 		}
 		return result, forward.Concurrently(led, confirm) // a former leader lacks the newest IDs

@@ -229,6 +229,12 @@ var queueAdvice = []adviceCase{
 		u.confirms("queues rewind")
 		u.receives("t", "my q", "finished", "new")
 	}},
+	{"or give up the order of the keys that move", func(u *user) {
+		u.run("queues create t q key_in_flight=1", "produce t reminder -k k --delay 30d")
+		u.try("topics set t partitions=2")
+		u.run(u.command("topics set") + " --dry-run")
+		require.Regexp(u, `partitions +1 +2`, u.follows("topics set"))
+	}},
 	{"requires a queue and has none", func(u *user) {
 		u.run("topics create t destination=yes")
 		u.try("produce t job")

@@ -118,7 +118,7 @@ func classSections() string {
 			}
 			row(&s, place(f.Pos, f.Size), "`"+f.Name+"`", typ, f.Text)
 		}
-		for _, set := range map[protocol.Magic][]string{protocol.MagicDeliver: {"deliver flags"}, protocol.MagicProduce: {"level"}, protocol.MagicRequest: {"create flags", "delete flags", "cancel flags", "purge flags", "describe flags", "cleanup flags", "offsets flags", "commit flags", "subscription create flags", "cron flags", "groups flags"}, protocol.MagicAck: {"ack flags"}, protocol.MagicCredit: {"credit flags"}}[c.Magic] {
+		for _, set := range map[protocol.Magic][]string{protocol.MagicDeliver: {"deliver flags"}, protocol.MagicProduce: {"level"}, protocol.MagicRequest: {"create flags", "alter flags", "delete flags", "cancel flags", "purge flags", "describe flags", "cleanup flags", "offsets flags", "commit flags", "subscription create flags", "cron flags", "groups flags"}, protocol.MagicAck: {"ack flags"}, protocol.MagicCredit: {"credit flags"}}[c.Magic] {
 			s.WriteString("\n" + valueTable(set) + "\n")
 		}
 	}
@@ -158,6 +158,7 @@ func dataTable(fields []DataField) string {
 
 // captions say what a set of values is of.
 var captions = map[string]string{"deliver flags": "Bits of `flags`", "create flags": "Bits of `flags` of TOPIC_CREATE", "groups flags": "Bits of `flags` of GROUP_LIST and GROUP_DESCRIBE", "cron flags": "Bits of `flags` of CRON_PUT, CRON_LIST and CRON_PAUSE", "delete flags": "Bits of `flags` of TOPIC_DELETE", "cancel flags": "Bits of `flags` of SCHEDULE_CANCEL", "purge flags": "Bits of `flags` of SUBSCRIPTION_PURGE", "describe flags": "Bits of `flags` of TOPIC_DESCRIBE", "commit flags": "Bits of `flags` of COMMIT", "offsets flags": "Bits of `flags` of OFFSETS", "cleanup flags": "Bits of `flags` of TOPIC_COMPACT, TOPIC_TRIM and BACKLOG_FILTER", "cleanup state": "Values of `state`",
+	"alter flags":               "Bits of `flags` of TOPIC_ALTER",
 	"subscription create flags": "Bits of `flags` of SUBSCRIPTION_CREATE; other opcodes have none", "ack flags": "Bits of `flags`", "level": "Levels",
 	"layout": "Layouts", "prelude flags": "Bits of `flags`", "stamp flags": "Bits of `stampFlags`", "position kind": "Kinds of position",
 	"subscribe flags": "Bits of `flags`", "open flags": "Bits of `flags`", "features": "Bits of `features`", "partition state": "Values of `state`",

@@ -237,7 +237,7 @@ func headerSet(m protocol.Magic, field string, b []byte) string {
 }
 
 // flagSets maps an opcode to the set of Values for its request flags.
-var flagSets = map[protocol.Opcode]string{protocol.OpTopicCreate: "create flags", protocol.OpTopicDelete: "delete flags", protocol.OpScheduleCancel: "cancel flags", protocol.OpSubscriptionPurge: "purge flags", protocol.OpTopicDescribe: "describe flags", protocol.OpSubscriptionCreate: "subscription create flags",
+var flagSets = map[protocol.Opcode]string{protocol.OpTopicCreate: "create flags", protocol.OpTopicAlter: "alter flags", protocol.OpTopicDelete: "delete flags", protocol.OpScheduleCancel: "cancel flags", protocol.OpSubscriptionPurge: "purge flags", protocol.OpTopicDescribe: "describe flags", protocol.OpSubscriptionCreate: "subscription create flags",
 	protocol.OpCronPut: "cron flags", protocol.OpCronDeclare: "cron flags", protocol.OpCronList: "cron flags", protocol.OpCronPause: "cron flags", protocol.OpGroupList: "groups flags", protocol.OpGroupDescribe: "groups flags"}
 
 // payloadOf finds the layout of a frame's payload, nil when it is not known.

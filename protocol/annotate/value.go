@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // ValueSpec names one value of a set, or one bit of a set of flags.
@@ -141,6 +142,8 @@ var Values = []ValueSpec{
 	{"held by", false, uint64(protocol.HeldByBatch), "batch", "retention waits for the open batch of the job at the offset"},
 	{"held by", false, uint64(protocol.HeldBySpace), "space", "retention waits for jobs that have no disk space to end"},
 	{"purge flags", true, uint64(protocol.PurgeDelayed), "delayed", "first cancel the topic's delayed messages; needs the right write"},
+	{"alter flags", true, uint64(settingrules.ReorderGroups), "reorderGroups", "move keys to other partitions although a consumer group has unread messages with keys"},
+	{"alter flags", true, uint64(settingrules.ReorderQueues), "reorderQueues", "move keys although a queue that relates the jobs of a key has unfinished or delayed ones"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionIfMissing), "ifMissing", "an existing queue with the same settings is not an error"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing queue gets the given settings"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionComplete), "complete", "with alter: its other settings, filter and dead-letter topic return to their defaults; a pause and the revision stay"},

@@ -11,7 +11,7 @@ var Table = []Row{
 	{0x06, "BIND", Service, 0, Session, None, Unscoped, NoName, Unaudited, Merged, Always, 0, "key of the request to bind, Bind", "BindReply"},
 	{0x07, "REHEARSE", Service, 0, Session, None, Unscoped, NoName, Unaudited, Merged, Always, 0, "key of the request to check, Rehearsal", "PreflightReply"},
 	{0x10, "TOPIC_CREATE", Service, 0b01, Create, None, Topic, NoName, Unaudited, Merged, Never, 0, "key topic, Settings", "TopicInfo"},
-	{0x11, "TOPIC_ALTER", Service, 0, Alter, None, Topic, NoName, Destroys, Merged, Always, 0, "key topic, Settings", "TopicInfo"},
+	{0x11, "TOPIC_ALTER", Service, 0b110, Alter, None, Topic, NoName, Destroys, Merged, Always, 0, "key topic, Settings", "TopicInfo"},
 	{0x12, "TOPIC_DELETE", Service, 0b01, Delete, None, Topic, NoName, Destroys, Local, Never, 0, "key topic", ""},
 	{0x13, "TOPIC_LIST", Service, 0, Describe, None, AnyTopic, NoName, Unaudited, Merged, Always, 0, "TopicList", "TopicListReply"},
 	{0x14, "TOPIC_DESCRIBE", Service, 0b11, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic", "TopicInfo"},

@@ -17,6 +17,8 @@ type TopicDefinition struct {
 	Settings protocol.TopicSettings // TOPIC_REDEFINE refuses partitions
 	Remove   []string               `wire:"max=MaxLabels,item=label"`
 	Set      Labels                 // sorted by label, with the limits of a queue's labels
+
+	Reordering Reordering `wire:"-"` // from the flags of TOPIC_ALTER
 }
 
 // TopicLabelReply is the labels of a topic, which the broker stores and does not interpret.

@@ -66,7 +66,7 @@ func TestManualExactTotals(t *testing.T) {
 	m.awaitTotals("after the former owner has woken up")
 
 	m.query("CREATE TABLE old_totals AS TABLE totals; CREATE TABLE old_offsets AS TABLE offsets")
-	m.shell("millrace topics set usage partitions=6 --yes")
+	m.shell("millrace topics set usage partitions=6 --allow-reorder")
 	m.publish()
 	m.awaitTotals("with added partitions")
 

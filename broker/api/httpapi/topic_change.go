@@ -11,6 +11,8 @@ type alterTopicInput struct {
 	Settings settings `json:"settings" required:"yes" doc:"Settings that are not named keep their values, unless the request is complete."`
 	Complete *bool    `json:"complete" doc:"The default is true if the settings name a revision; the revision in force resets nothing. Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
 	Preview  bool     `query:"preview" json:"preview" doc:"Validate the settings and report the removal, without changing anything. This needs the right describe."`
+
+	AllowReorder bool `json:"allow_reorder" doc:"Add partitions or change key_hash even if a group or queue could then get the messages of a key out of order."`
 }
 
 type removal struct {
@@ -47,7 +49,7 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 		return topic{}, err
 	}
 	if in.Preview {
-		return previewTopicChange(a, in.Topic, changes)
+		return previewTopicChange(a, in.Topic, changes, in.AllowReorder)
 	}
 	var removed *removal
 	before, err := a.DescribeTopic(a.ctx, in.Topic)
@@ -58,7 +60,11 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 	info := before
 	if unchanged := complete && described && !settingrules.ChangesTopic(before.Settings, changes); !unchanged {
 		defer a.sessions.TopicsChanged()
-		if info, err = a.AlterTopic(a.ctx, in.Topic, changes); err != nil {
+		alter := a.AlterTopic
+		if in.AllowReorder {
+			alter = a.AlterTopicAllowingReorder
+		}
+		if info, err = alter(a.ctx, in.Topic, changes); err != nil {
 			return topic{}, err
 		}
 	}
@@ -70,7 +76,7 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 }
 
 // previewTopicChange returns the topic as it is, with what the changes would remove.
-func previewTopicChange(a admin, name string, changes protocol.TopicSettings) (topic, error) {
+func previewTopicChange(a admin, name string, changes protocol.TopicSettings, allowsReorder bool) (topic, error) {
 	info, err := a.DescribeTopic(a.ctx, name)
 	if err != nil {
 		return topic{}, err
@@ -78,7 +84,7 @@ func previewTopicChange(a admin, name string, changes protocol.TopicSettings) (t
 	if err := manage.CheckSettingsChange(name, info.Settings, changes); err != nil {
 		return topic{}, err
 	}
-	if err := manage.CheckMovingKeys(a.ctx, a.Client, name, changes); err != nil {
+	if err := manage.CheckMovingKeys(a.ctx, a.Client, name, changes, allowsReorder); err != nil {
 		return topic{}, err
 	}
 	unchanged, err := topicOf(info, nil)

@@ -34,12 +34,13 @@ func (q *request) rehearse() (Result, error) {
 	if err != nil || m.Request.Opcode != protocol.OpTopicAlter || m.Request.Args == "" {
 		return result, err
 	}
-	return result, q.as(protocol.OpTopicAlter, []byte(m.Request.Args)).checkAlter()
+	alter := q.as(protocol.OpTopicAlter, []byte(m.Request.Args))
+	alter.Flags = m.Request.Flags
+	return result, alter.checkAlter()
 }
 
 // checkAlter changes nothing. More partitions or another key_hash send keys and message IDs to other partitions, so it
-// asks the leaders whether a TOPIC_ALTER does harm. It cannot if the change sets id_window to 0, and nothing in the
-// topic depends on keys.
+// asks the leaders whether a TOPIC_ALTER does harm.
 func (q *request) checkAlter() error {
 	var changes protocol.TopicSettings
 	if err := changes.Decode(q.Args); err != nil {
@@ -54,18 +55,17 @@ func (q *request) checkAlter() error {
 	}
 	Refresh(q.ctx, q.cluster) // a queue may just have been created through another node
 	dependsOnKeys := q.options.DependsOnKeys != nil && q.options.DependsOnKeys(t.Name, changes)
-	if checksIDs := !setsWindow || window != 0; checksIDs || dependsOnKeys {
-		return q.checkRerouting(t, dependsOnKeys)
-	}
-	return nil
+	keepsIDs := !setsWindow || window != 0
+	return q.checkRerouting(t, dependsOnKeys, keepsIDs)
 }
 
 // checkRerouting asks the leader of every partition whether the topic may send keys to other partitions, and returns
-// nil if all agree. A partition that does not answer counts as a refusal.
-func (q request) checkRerouting(t Topic, dependsOnKeys bool) error {
+// nil if all agree. A partition that does not answer counts as a refusal if the topic depends on keys or keeps
+// message IDs.
+func (q request) checkRerouting(t Topic, dependsOnKeys, keepsIDs bool) error {
 	ctx, cancel := context.WithTimeout(q.ctx, reroutingTimeout)
 	defer cancel()
-	q.ctx, q.Flags = ctx, alterGrowsWithIDs
+	q.ctx, q.Flags = ctx, q.Flags|alterGrowsWithIDs
 	err := Policy(q.cluster).Retry(ctx, leadercall.ReadOnly, func() error {
 		return EachLeader(q.cluster, t, t.All(), func(node uint64, led []uint32) error {
 			_, err := q.ask(node, t, led, q.Args)
@@ -76,6 +76,9 @@ func (q request) checkRerouting(t Topic, dependsOnKeys bool) error {
 	if unanswered && dependsOnKeys {
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions", Hint: "try again when it has a leader",
 			Detail: "topic " + t.Name + " cannot gain partitions or change key_hash while one with the earlier messages of its keys does not answer: " + protocol.AsError(err).Detail}
+	}
+	if unanswered && !keepsIDs {
+		return nil
 	}
 	if unanswered {
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 var _ = serve(protocol.OpPreflight, (*call).preflight)
@@ -48,7 +49,7 @@ func (c *call) checkQuotas(m *rpc.Preflight) error {
 		return err
 	}
 	// The user's quota applies only to a new topic, and only with authentication.
-	if err := c.Broker.CheckRoom(c.key, settings); err != nil || !creates || c.gate == nil {
+	if err := c.Broker.CheckRoom(c.key, settings, settingrules.Reordering(m.Flags)); err != nil || !creates || c.gate == nil {
 		return err
 	}
 	return c.checkTopicQuota(c.key, c.Guard.Table(), 0)

@@ -51,7 +51,7 @@ var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (
 var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (Reply, error) {
 	t, err := c.topic()
 	if err == nil {
-		err = c.Broker.Redefine(c.ctx, c.key, &settingrules.TopicDefinition{Settings: *m})
+		err = c.Broker.Redefine(c.ctx, c.key, &settingrules.TopicDefinition{Settings: *m, Reordering: settingrules.Reordering(c.flags)})
 	}
 	if err != nil {
 		return nil, err

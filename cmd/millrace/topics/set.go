@@ -63,8 +63,9 @@ var Set = cli.Command{
 	MinArgs: 1, MaxArgs: -1,
 	Summary: "Change settings of a topic",
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace topics set orders retention=30d partitions=24. " +
-		"Prints the old and new values. Partitions can be raised, not lowered. Running clients follow within 15 s, and keys " +
-		"move to other partitions; for a compacted topic the command warns of that, also with --dry-run.\n" +
+		"Prints the old and new values. Partitions can be raised, not lowered. Running clients follow within 15 s.\n" +
+		"More partitions or another key_hash move keys to other partitions. That is refused for a compacted topic with messages. " +
+		"Without --allow-reorder, it is also refused while a group or a queue could get the messages of a key out of order.\n" +
 		"If the change removes messages, as a lower retention or ttl can, the command says how many and asks for the topic's name, unless --yes is given.",
 	Prepare: `millrace topics create orders`,
 	Examples: "millrace topics set orders retention=30d max_message_bytes=2MiB # prints the old and new values\n" +
@@ -72,37 +73,45 @@ var Set = cli.Command{
 		"millrace topics set orders partitions=4 --dry-run # show what would change",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.TopicSettingFlags(fs)
-		agree := verb.ConsentFlags(fs, "changed")
-		complete := fs.Bool("complete", false, "return other settings to the broker's defaults, except where that would remove or move messages; a higher revision=N implies it")
+		how := alteration{agree: verb.ConsentFlags(fs, "changed")}
+		fs.BoolVar(&how.allowsReorder, "allow-reorder", false, "move keys even if a group or queue has messages that later ones of their key could overtake")
+		fs.BoolVar(&how.complete, "complete", false, "return other settings to the broker's defaults, except where that would remove or move messages; a higher revision=N implies it")
 		return func(ctx context.Context, c *cli.Call) error {
 			if err := settings.Arguments("topics set", c.Args[1:]); err != nil {
 				return err
 			}
-			*complete = *complete || settingrules.HasRevision(settings.List)
-			if len(settings.List) == 0 && !*complete {
+			how.complete = how.complete || settingrules.HasRevision(settings.List)
+			if len(settings.List) == 0 && !how.complete {
 				return cli.Usagef("topics set: no setting to change; give NAME=VALUE")
 			}
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return declareTopic(ctx, c, cl, settings.List, *complete, agree) })
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return declareTopic(ctx, c, cl, settings.List, how) })
 		}
 	},
 }
 
+// alteration says how topics set applies its settings.
+type alteration struct {
+	agree         *verb.Consent
+	complete      bool // return what the command does not name to its default
+	allowsReorder bool
+}
+
 // declareTopic is alterTopic, and warns of the settings that stay if the declaration is complete.
 // Otherwise it is a change by hand, which is meant to keep the rest.
-func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared protocol.TopicSettings, complete bool, agree *verb.Consent) (err error) {
+func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared protocol.TopicSettings, how alteration) (err error) {
 	changes := declared
-	if complete {
+	if how.complete {
 		if changes, err = manage.CompleteTopicChange(ctx, cl, c.Args[0], declared); err != nil {
 			return err
 		}
 	}
-	if err := alterTopic(ctx, c, cl, changes, complete, agree); err != nil {
+	if err := alterTopic(ctx, c, cl, changes, how); err != nil {
 		return err
 	}
 	if warning := settingrules.RequireMatchWarning(ctx, cl, c.Args[0], changes); warning != "" {
 		c.Notice("warning: %s", warning)
 	}
-	if !complete {
+	if !how.complete {
 		return nil
 	}
 	if info, err := cl.DescribeTopic(ctx, c.Args[0]); err == nil { // an error only costs the warning
@@ -117,7 +126,7 @@ func declareTopic(ctx context.Context, c *cli.Call, cl *client.Client, declared 
 // alterTopic changes a topic's settings, or in a dry run only checks the change, and prints each setting before and
 // after. It asks first if the change removes messages. The broker ignores settings whose revision is lower than the
 // topic's; that is checked again afterwards, since another change may have come between.
-func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, complete bool, agree *verb.Consent) error {
+func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings protocol.TopicSettings, how alteration) error {
 	before, err := cl.DescribeTopic(ctx, c.Args[0])
 	if err != nil {
 		return err
@@ -126,25 +135,29 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 		return printOutdated(c, compared)
 	}
 	removal := manage.PreviewSettingsChange(ctx, cl, &before, settings)
-	if agree.Dry || removal.NeedsConsent() { // nobody should confirm a change that the broker refuses
+	if how.agree.Dry || removal.NeedsConsent() { // nobody should confirm a change that the broker refuses
 		if err := manage.CheckSettingsChange(c.Args[0], before.Settings, settings); err != nil {
 			return err
 		}
-		if err := manage.CheckMovingKeys(ctx, cl, c.Args[0], settings); err != nil {
+		if err := manage.CheckMovingKeys(ctx, cl, c.Args[0], settings, how.allowsReorder); err != nil {
 			return err
 		}
 	}
 	warn(c, removal.Warnings())
-	unchanged := complete && !settingrules.ChangesTopic(before.Settings, settings)
-	if agree.Dry || unchanged {
+	unchanged := how.complete && !settingrules.ChangesTopic(before.Settings, settings)
+	if how.agree.Dry || unchanged {
 		return printChanges(c, changesOf(before.Settings, settings))
 	}
 	if removal.NeedsConsent() {
-		if ctx, err = verb.ConfirmRemovingChange(ctx, c, cl, agree, c.Args[0], ""); err != nil {
+		if ctx, err = verb.ConfirmRemovingChange(ctx, c, cl, how.agree, c.Args[0], ""); err != nil {
 			return err
 		}
 	}
-	after, err := cl.AlterTopic(ctx, c.Args[0], settings)
+	alter := cl.AlterTopic
+	if how.allowsReorder {
+		alter = cl.AlterTopicAllowingReorder
+	}
+	after, err := alter(ctx, c.Args[0], settings)
 	if err != nil {
 		return err
 	}

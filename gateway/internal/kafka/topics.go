@@ -15,6 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/protocol/binding"
+	"github.com/millrace-mq/millrace/protocol/rpc"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
@@ -294,10 +296,19 @@ func (c *conn) addPartitions(ctx context.Context, t kmsg.CreatePartitionsRequest
 	if err != nil {
 		return err
 	}
-	if validateOnly {
-		return c.broker.validate(ctx, protocol.OpTopicAlter, t.Topic, protocol.TopicSettings{s})
+	change := &protocol.TopicSettings{s}
+	alter := func(accepted settingrules.Reordering) error {
+		if validateOnly {
+			return c.broker.ask(ctx, protocol.OpPreflight, 0, t.Topic, rpc.PreflightOf(protocol.OpTopicAlter, uint16(accepted), change), nil)
+		}
+		return c.broker.ask(ctx, protocol.OpTopicAlter, uint16(accepted), t.Topic, change, nil)
 	}
-	return c.broker.ask(ctx, protocol.OpTopicAlter, 0, t.Topic, &protocol.TopicSettings{s}, nil)
+	// Kafka adds partitions whatever its groups have read. The flag is sent only when needed, because 0.10.0 refuses it.
+	err = alter(settingrules.ReorderNone)
+	if refusal, ok := errors.AsType[*protocol.Error](err); ok && refusal.Setting == settingrules.UnreadByGroup {
+		return alter(settingrules.ReorderGroups)
+	}
+	return err
 }
 
 // deleteRecords removes the start of each named partition, and reports where the partition then begins.

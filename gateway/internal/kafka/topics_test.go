@@ -70,6 +70,13 @@ func TestAdminCreatesGrowsAndDeletesTopics(t *testing.T) {
 			require.NoError(t, err)
 			return r.Error()
 		}
+		// As in Kafka, a group with an unread key does not prevent more partitions.
+		producer, err := e.native.NewProducer()
+		require.NoError(t, err)
+		_, err = producer.Send(ctx, client.Message{Topic: "orders", Partition: client.Partition(0), Key: []byte("k"), Value: []byte("v")})
+		require.NoError(t, err)
+		require.NoError(t, producer.Close(ctx))
+		require.NoError(t, e.native.CommitGroup(ctx, "behind", "orders", map[uint32]uint64{0: 0}))
 		require.NoError(t, outcome(admin.ValidateUpdatePartitions(ctx, 8, "orders")))
 		require.NoError(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")))
 		require.ErrorIs(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")), kerr.InvalidPartitions)

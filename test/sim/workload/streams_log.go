@@ -194,7 +194,7 @@ func (p *Process) committed(ctx context.Context, group, topic string) (map[uint3
 func (t *numberedTopic) addPartitions(ctx context.Context) model.Call {
 	call, err := t.Call(func() error {
 		more := protocol.Setting{ID: protocol.SettingPartitions, Value: uint64(t.settings.Get("partitions") + addedPartitions)}
-		_, err := t.admin.AlterTopic(ctx, t.topic, protocol.TopicSettings{more})
+		_, err := t.admin.AlterTopicAllowingReorder(ctx, t.topic, protocol.TopicSettings{more})
 		return err
 	})
 	t.Note(t.admin.Name, "adds partitions, error %v", err)
