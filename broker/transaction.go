@@ -72,6 +72,9 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 			e.Actual = uint64(i)
 		}
 	}
+	if emitsWithAck := m.Emitted && len(m.Input.Acks) > 0; emitsWithAck && refusal == nil {
+		refusal = p.topic.checkOwnEvents(m)
+	}
 	if refusal == nil {
 		refusal = flows.RemoveOrigins(m)
 	}

@@ -160,9 +160,13 @@ func TestAfterSendSeesTransactionsAndEndsOfJobs(t *testing.T) {
 
 		q, err := c.Queue("t", "q")
 		require.NoError(t, err)
+		_, err = c.EnsureTopic(ctx, "events")
+		require.NoError(t, err)
 		for d, err := range q.Deliveries(ctx) {
 			require.NoError(t, err)
-			require.NoError(t, d.Emit(ctx, m, m))
+			event := m
+			event.Topic = "events"
+			require.NoError(t, d.Emit(ctx, event, event))
 			log.expect(t, nil, nil)
 			require.Error(t, d.AckAndSendAtomic(ctx, p, m))
 			log.expect(t)

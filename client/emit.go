@@ -13,7 +13,9 @@ import (
 //	return d.Emit(ctx, client.Message{Key: d.Key, Value: shipped, Headers: headers})
 //
 // An event without a Topic goes to the job's topic. Unlike a successor of Then, it reaches every queue whose filter
-// wants it. Its errors are those of AckAndSendAtomic.
+// wants it. The job's own queue may get it only if its filter lists the event's value without a wildcard.
+//
+// Errors: those of AckAndSendAtomic; protocol.BadRequest if the job's queue would get an event in another way.
 func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
 	return d.endWith(ctx, ending{events: true}, events)
 }

@@ -321,3 +321,28 @@ func TestRequireMatchRefusesOnlyTheMessagesThatNoQueueWants(t *testing.T) {
 		require.True(t, ack.Duplicate, "a repeat is not refused")
 	})
 }
+
+func TestAQueueGetsItsOwnEventsOnlyIfItsFilterListsThem(t *testing.T) {
+	for filter, refused := range map[string]bool{"": true, "type=order.*": true, "type=order.placed": false, "type=order.*,order.shipped": false} {
+		testenv.Run(t, func(t *testing.T) {
+			c := testenv.Start(t).Client()
+			ack, err := producerOf(t, c).Send(t.Context(), saleEvent("order.placed"))
+			require.NoError(t, err)
+			var options []client.QueueOption
+			if filter != "" {
+				options = append(options, client.Match(filter))
+			}
+			q := ensuredQueue(t, c, "sales", "shipping", options...)
+			startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+				if d.Offset > 0 {
+					return nil
+				}
+				return d.Emit(ctx, saleEvent("order.shipped"))
+			})
+			status, err := q.Wait(t.Context(), ack.Job())
+			require.NoError(t, err)
+			require.Equal(t, refused, status.State == protocol.StateDead, "%q: %s", filter, status.Error)
+			require.Equal(t, 1, status.Attempts)
+		})
+	}
+}

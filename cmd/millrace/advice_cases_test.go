@@ -504,11 +504,19 @@ var flowAdvice = []adviceCase{
 	{"give another queue a topic of its own", func(u *user) {
 		u.run("queues create t mailer --match " + client.HeaderJobType + "=shipped")
 		u.cannotEnd(thenIn("mailer", typedJob("shipped")))
-		u.ends("t", "q", func(ctx context.Context, d *client.Delivery) error { return d.Emit(ctx, typedJob("shipped")) })
-		u.receives("t", "mailer", "shipped")
 		u.run("queues create mail mailer")
 		u.ends("t", "q", thenIn("mailer", stepIn("mail", "step")))
 		u.receives("mail", "mailer", "step")
+	}},
+	{"give the queue a filter that lists the events it handles", func(u *user) {
+		emit := func(ctx context.Context, d *client.Delivery) error { return d.Emit(ctx, typedJob("shipped")) }
+		u.cannotEnd(emit)
+		u.ends("t", "q", thenIn("", stepIn("t", "step")))
+		u.receives("t", "q", "step")
+		placed := client.HeaderJobType + "=placed"
+		u.run("queues create t filtered --from end --match "+placed, "produce t placed -H "+placed)
+		u.ends("t", "filtered", emit)
+		u.receives("t", "filtered")
 	}},
 	{"continue with a job in the other queue", func(u *user) {
 		u.run("queues create images resizer")

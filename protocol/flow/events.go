@@ -13,6 +13,9 @@ import (
 // HeaderEmitter names the job that emitted an event, as Emitter writes it. Only traces read it.
 const HeaderEmitter = "x-emitted-by"
 
+// OwnEvents is the Setting of the refusal of an event that would return to the queue which emits it.
+const OwnEvents = "match"
+
 // The reasons of trace events.
 const (
 	reasonEmitter = "emitted by "

@@ -16,6 +16,12 @@ func (p *Pattern) Matches(value []byte) bool {
 	return isExact || p.findPrefix(value) >= 0
 }
 
+// Lists reports whether the pattern has a value itself, and not only a prefix of it.
+func (p *Pattern) Lists(value []byte) bool {
+	_, isExact := p.findExact(value)
+	return isExact
+}
+
 // Headers is the headers of a message. Get returns the first value of a name.
 type Headers interface {
 	Get(name string) (value []byte, found bool)

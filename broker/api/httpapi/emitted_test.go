@@ -46,11 +46,12 @@ func TestAHandlerPublishesToItsFullTopic(t *testing.T) {
 func TestAnEventMayFillItsTopicsSizeLimit(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1, `"max_message_bytes":2000`)
-		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
-		a.ok("POST /v1/topics/t/messages", "first")
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","match":"type=placed"}`)
+		a.ok("POST /v1/topics/t/queues", `{"name":"mailer"}`)
+		a.ok("POST /v1/topics/t/messages?header=type:placed", "first")
 		full := strings.Repeat("x", 2000)
 		a.endOne(a.next("first"), 0, "ack", `"publish":[{"value":"`+full+`"}]`)
-		a.next(full)
+		a.ok("POST"+mailerQueue+"/receive?max=10&wait=2s").has("messages.*.value", "first "+full)
 	})
 }
 
@@ -60,6 +61,7 @@ func TestAnAckWithEventsIsChecked(t *testing.T) {
 		for fields, detail := range map[string]string{
 			`"publish":[{"value":"a","queue":"q"}]`: "event 1: an event names no queue",
 			`"publish":[{"value":"a","id":"a"}]`:    "event 1",
+			`"publish":[{"value":"a"}]`:             "would get its own event",
 			`"publish":[],"result":"r"`:             "takes no",
 			`"publish":[],"then":[{"value":"a"}]`:   "takes no",
 		} {

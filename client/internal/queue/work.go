@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
 // verdict is a handler's error that specifies how to settle the message.
@@ -316,15 +317,19 @@ func (c *consumer) unwatch(d *Delivery) {
 	}
 }
 
-// deadIfUnwanted makes a handler's error final if it says that require_match has refused the messages with which the job
-// was to end. Another attempt would only repeat the handler's work. An explicit verdict is returned unchanged.
+// deadIfUnwanted makes a handler's error final if it says that the messages with which the job was to end were refused
+// for the queues that they would reach: none under require_match, or the job's own. Another attempt would only repeat
+// the handler's work. An explicit verdict is returned unchanged.
 func deadIfUnwanted(err error) error {
 	refused, isSettlement := errors.AsType[*SettleError](err)
 	_, chosen := errors.AsType[*verdict](err)
-	if !isSettlement || chosen || !errors.Is(refused, protocol.NoDestination) {
+	if !isSettlement || chosen {
 		return err
 	}
-	if protocol.AsError(refused.Err).Setting != protocol.SettingRequireMatch.Spec().Name {
+	e := protocol.AsError(refused.Err)
+	reachesNoQueue := e.Code == protocol.NoDestination && e.Setting == protocol.SettingRequireMatch.Spec().Name
+	reachesOwnQueue := e.Code == protocol.BadRequest && e.Setting == flow.OwnEvents
+	if !reachesNoQueue && !reachesOwnQueue {
 		return err
 	}
 	return Verdict(protocol.SettleDead, 0, err)

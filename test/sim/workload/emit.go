@@ -73,17 +73,14 @@ func (w *emit) createTopic(ctx context.Context) error {
 		h.Parts = 2
 	}
 	if w.On("emit.own_events", 40) {
-		h.Wants[emitSource] = nil
+		h.Wants[emitSource] = []string{model.Placed, model.Shipped, model.Stray}
 	}
 	return settings.CreateTopic(ctx, w.process)
 }
 
 func (w *emit) startQueue(ctx context.Context, name string) error {
-	options := []client.QueueOption{client.MaxAttempts(0), client.Visibility(5 * time.Second)}
-	if types := w.history.Wants[name]; types != nil {
-		options = append(options, client.Match("type="+strings.Join(types, ",")))
-	}
-	q, err := w.process.Queue(emitTopic, name, options...)
+	filter := client.Match("type=" + strings.Join(w.history.Wants[name], ","))
+	q, err := w.process.Queue(emitTopic, name, client.MaxAttempts(0), client.Visibility(5*time.Second), filter)
 	if err == nil {
 		_, err = q.Ensure(ctx)
 	}
