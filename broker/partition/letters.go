@@ -46,7 +46,7 @@ func (p *Core) StoreGroupLetter(ctx context.Context, m *protocol.GroupDeadLetter
 		start, epoch := p.partLog.Start(), p.partLog.Epoch()
 		return p.partLog.At(&storage.RangeError{Offset: m.Offset, Start: start, End: end, Epoch: epoch})
 	}
-	return p.letterSender.SendForGroup(ctx, m, owns)
+	return p.letterSender.SendForGroup(ctx, p.rt.DeadLetters, m, owns)
 }
 
 // ResumeGroup answers the group member that owns the partition, and is about to read from an offset of its own.

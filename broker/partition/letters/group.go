@@ -25,7 +25,7 @@ const (
 // already. The caller has checked that the offset is visible. owns fails if the member has lost the partition.
 //
 // Durability: the letter is committed.
-func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter, owns func() error) error {
+func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.GroupDeadLetter, owns func() error) error {
 	topic := s.log.Topic.Name()
 	target := settingrules.DefaultDeadLetter(topic)
 	if target == protocol.NoDeadLetter {
@@ -46,9 +46,19 @@ func (s *Sender) SendForGroup(ctx context.Context, m *protocol.GroupDeadLetter, 
 	if err != nil {
 		return err
 	}
+	// This fails if the destination has no leader, before the letter takes a turn for which other topics wait.
+	end, err := to.End(ctx, Partition(s.log.Number, to.Partitions()))
+	if err != nil {
+		return err
+	}
+	release, err := mover.admitGroupLetter(ctx, s.log.Topic.Settings().MaxMessageBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	sender := queueSender{s, s.sourceOf(m.Group), to}
 	dying := dyingOf(m, s.log.Node.Now())
-	if found, err := sender.findRecent(ctx, dying); found || err != nil {
+	if found, err := sender.findRecent(ctx, dying, end); found || err != nil {
 		return err
 	}
 	// If send stores nothing without an error, it has found the letter that a former leader sent.
@@ -73,9 +83,9 @@ func dyingOf(m *protocol.GroupDeadLetter, now int64) queue.Dying {
 	}
 }
 
-// findRecent reports whether the letter of a group's record is waiting among the newest letters. It sets the
+// findRecent reports whether the letter of a group's record is waiting among the letters just before end. It sets the
 // source's Since to the record's time.
-func (s *queueSender) findRecent(ctx context.Context, d queue.Dying) (found bool, err error) {
+func (s *queueSender) findRecent(ctx context.Context, d queue.Dying, end uint64) (found bool, err error) {
 	r := s.log.Storage.FrameReader()
 	defer r.Close()
 	record, _, err := logread.Record(r, d.Offset)
@@ -84,10 +94,6 @@ func (s *queueSender) findRecent(ctx context.Context, d queue.Dying) (found bool
 	}
 	s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
 	target := Partition(s.source.Partition, s.to.Partitions())
-	end, err := s.to.End(ctx, target)
-	if err != nil {
-		return false, err
-	}
 	query := LetterQuery{Source: s.source, Offsets: []uint64{d.Offset}, From: end - min(end, repeatWindow), Newest: true}
 	have, err := s.to.Find(ctx, target, &query)
 	return len(have) > 0, err

@@ -10,11 +10,13 @@ package letters
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/health"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Mover does the work of all Senders of a node.
@@ -23,10 +25,17 @@ import (
 type Mover struct {
 	pending *wait.Pool[*Sender]
 	turn    env.LongLock // held during a round, so that no message is moved twice at a time
+
+	groupTurns env.LongLock // has room for concurrentGroupLetters holders
 }
 
+// concurrentGroupLetters is how many letters of groups a node writes at a time; see admitGroupLetter.
+const concurrentGroupLetters = 4
+
 // NewMover returns a Mover without work.
-func NewMover() *Mover { return &Mover{pending: wait.NewPool[*Sender](), turn: env.NewLongLock()} }
+func NewMover() *Mover {
+	return &Mover{pending: wait.NewPool[*Sender](), turn: env.NewLongLock(), groupTurns: make(env.LongLock, concurrentGroupLetters)}
+}
 
 // Request makes the next round move the dying messages of s.
 func (m *Mover) Request(s *Sender) { m.pending.Put(s) }
@@ -49,22 +58,54 @@ func (m *Mover) Run(ctx context.Context) {
 }
 
 // Move writes the dead letters of every partition that has asked for it, and reports whether the caller must try again
-// later. A partition stays on the list if it has failed, which is logged, or if the dead-letter topic has refused one
-// of its queues for now. Only one call runs at a time.
+// later. It works in rounds, in which each queue gets one batch, so that no queue waits for another to run out of letters.
+// Partitions that ask meanwhile take part, but Move does not wait for them to finish.
 func (m *Mover) Move(ctx context.Context) (left bool) {
+	awaited, left := m.round(ctx)
+	for len(awaited) > 0 && ctx.Err() == nil {
+		var busy map[*Sender]bool
+		busy, left = m.round(ctx)
+		maps.DeleteFunc(awaited, func(s *Sender, _ bool) bool { return !busy[s] })
+	}
+	return left
+}
+
+// round gives each pending partition one turn, and returns those that may have more letters. They stay pending. So does
+// one that has failed, which is logged, or one of whose queues the dead-letter topic has refused for now; left reports
+// those. Only one round runs at a time.
+func (m *Mover) round(ctx context.Context) (busy map[*Sender]bool, left bool) {
 	defer m.Hold()()
+	busy = make(map[*Sender]bool)
 	var again []*Sender
 	for _, s := range m.pending.Take() {
-		if err := s.log.Attempted(health.DeadLetters, s.moveAll(ctx)); s.log.Failed(err) && ctx.Err() == nil {
+		more, err := s.moveRound(ctx)
+		err = s.log.Attempted(health.DeadLetters, err)
+		failed := s.log.Failed(err) && ctx.Err() == nil
+		if failed {
 			s.log.Node.Counts.DeadLetterErrors.Add(1)
 			s.log.Node.Log.Warn("cannot move dead messages to the dead-letter topic now", "error", s.log.At(err))
+		}
+		if failed || len(s.refused) > 0 {
 			again = append(again, s)
-		} else if len(s.refused) > 0 {
-			again = append(again, s)
+		}
+		if more {
+			busy[s] = true
+			m.Request(s)
 		}
 	}
 	m.pending.PutBack(again)
-	return len(again) > 0
+	return busy, len(again) > 0
+}
+
+// admitGroupLetter waits until the node has memory for the letter of a group. Any number of members can ask at once, and
+// each letter takes a few copies of its record. So only a few are written at a time, and those of a topic that allows
+// large messages only one at a time, between the rounds of the queues.
+func (m *Mover) admitGroupLetter(ctx context.Context, maxMessageBytes uint32) (release func(), err error) {
+	turn := m.groupTurns
+	if maxMessageBytes > protocol.MaxDecompressed {
+		turn = m.turn
+	}
+	return turn.Unlock, turn.LockUnlessDone(ctx)
 }
 
 // Hold waits for a running round of Move and keeps others from starting until release is called.

@@ -78,25 +78,27 @@ func NewSender(log *partlog.Log, host SenderHost) *Sender {
 	return &Sender{log: log, host: host, refused: make(map[uint32]int64), groupTurn: env.NewLongLock()}
 }
 
-// moveAll writes the dead letters of each queue of the partition, until none is left or the queue has failed. One
-// queue's failure does not stop the others. A queue whose letters the dead-letter topic refuses is not counted as
+// moveRound writes one batch of dead letters for each queue of the partition, and reports whether any may have more.
+// One queue's failure does not stop the others. A queue whose letters the dead-letter topic refuses is not counted as
 // failed, and is skipped for refusalPause.
-func (s *Sender) moveAll(ctx context.Context) error {
+func (s *Sender) moveRound(ctx context.Context) (more bool, err error) {
 	var errs []error
 	now := s.log.Node.Clock.Steady()
 	maps.DeleteFunc(s.refused, func(_ uint32, at int64) bool { return time.Duration(now-at) >= refusalPause })
 	for _, generation := range s.host.Generations() {
-		_, pauses := s.refused[generation]
-		for more := !pauses; more; {
-			var err error
-			if more, err = s.moveSome(ctx, generation); isRefusal(err) {
-				s.refused[generation] = now
-			} else if err != nil {
-				errs, more = append(errs, err), false
-			}
+		if _, pauses := s.refused[generation]; pauses {
+			continue
+		}
+		switch moved, err := s.moveSome(ctx, generation); {
+		case isRefusal(err):
+			s.refused[generation] = now
+		case err != nil:
+			errs = append(errs, err)
+		case moved:
+			more = true
 		}
 	}
-	return errors.Join(errs...)
+	return more, errors.Join(errs...)
 }
 
 // moveSome moves one batch of a queue's dying messages: it stores their letters in the dead-letter topic, and then

@@ -102,6 +102,13 @@ func logOfThree(t *testing.T) *partlog.Log {
 	return l
 }
 
+func moveAll(ctx context.Context, s *Sender) (err error) {
+	for more := true; more && err == nil; {
+		more, err = s.moveRound(ctx)
+	}
+	return err
+}
+
 func TestEachMessageGetsOneLetterWhateverInterruptsItsSender(t *testing.T) {
 	for name, r := range map[string]*route{
 		"nothing":                     {},
@@ -113,9 +120,9 @@ func TestEachMessageGetsOneLetterWhateverInterruptsItsSender(t *testing.T) {
 			r.dying = []queue.Dying{{Offset: 0}, {Offset: 1}, {Offset: 2}}
 			s := NewSender(logOfThree(t), r)
 			if r.lostReply || r.lostMark {
-				require.ErrorIs(t, s.moveAll(t.Context()), errInterrupted)
+				require.ErrorIs(t, moveAll(t.Context(), s), errInterrupted)
 			}
-			require.NoError(t, s.moveAll(t.Context()))
+			require.NoError(t, moveAll(t.Context(), s))
 			require.Equal(t, []uint64{0, 1, 2}, r.letters)
 			require.Empty(t, r.dying)
 			require.False(t, r.mayExist.Load(), "the next messages need no search")
