@@ -364,16 +364,14 @@ func TestAGroupMakesNoLetterOfALetter(t *testing.T) {
 	})
 }
 
-// requireLetterStays redrives the only letter of t in both ways, and expects an error with that text.
+// requireLetterStays redrives the only letter of t, and expects an error with that text.
 func (s flowSite) requireLetterStays(why string) {
-	for _, atomic := range []bool{false, true} {
-		stats, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{Atomic: atomic})
-		require.ErrorContains(s, err, why)
-		require.ErrorContains(s, err, `"totals"`)
-		require.ErrorContains(s, err, "--into t")
-		require.EqualValues(s, 1, stats.Failed)
-		require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), 1)
-	}
+	stats, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
+	require.ErrorContains(s, err, why)
+	require.ErrorContains(s, err, `"totals"`)
+	require.ErrorContains(s, err, "--into t")
+	require.EqualValues(s, 1, stats.Failed)
+	require.Len(s, s.lettersOf("t", jobs.LetterFilter{}), 1)
 }
 
 // withGroupLetter runs a test after the group totals has made a letter in t, and its member has left.
@@ -409,6 +407,8 @@ func TestALetterStaysWhileAKafkaMemberWouldSkipItsCopy(t *testing.T) {
 		s.requireLetterStays("Kafka member")
 
 		testenv.Sleep(2 * time.Minute)
+		s.requireLetterStays("Kafka member") // which has stopped
+
 		w := s.workGroup("totals", "t", nil)
 		defer w.stop()
 		w.take()

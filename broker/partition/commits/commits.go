@@ -95,7 +95,7 @@ type Commits struct {
 	holds map[string]int          // guarded by mu: by group, the readers that have no claim
 
 	committers map[*offset.Entry]committer // guarded by mu: the sender of each group's latest pending offset
-	claimants  map[*offset.Entry]uint64    // guarded by mu: the member that made each group's latest Claim
+	claimants  map[*offset.Entry]bool      // guarded by mu: the groups whose last reader has made a Claim
 
 	waiter wait.Waiter // parked by drive
 

@@ -128,8 +128,9 @@ func (c *Groups) RestoreMetadata(b []byte) error {
 	return f.Done("metadata of commits")
 }
 
-// StartCommitWithMetadata is StartCommit of any offset with a text.
+// StartCommitWithMetadata is StartCommit of any offset with a text, for a Kafka client.
 func (c *Groups) StartCommitWithMetadata(g protocol.GroupOffset, metadata string, to Committer, item int) {
+	c.noteKafkaCommit(g.Group)
 	c.startCommit(g, metadata, AnyOffset, to, item)
 }
 

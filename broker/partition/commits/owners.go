@@ -149,6 +149,9 @@ func (c *Commits) own(r *protocol.OwnerRecord, to *uint64, isSeek bool) (index u
 		if vouches {
 			c.setResumed(resumed)
 		}
+		if hasNewOwner := r.Member != 0 && r.Member != owner.Member; hasNewOwner {
+			delete(c.claimants, e)
+		}
 		if needsOwnerRecord {
 			e.Own(offset.Owner{Member: r.Member, Epoch: r.Epoch, Instance: r.Instance})
 			fencedClaims = c.fenceOtherEpochs(e, r.Group, r.Epoch)

@@ -10,9 +10,9 @@ import (
 // This file refuses the copy of a dead letter that its group would not get, so that the letter stays. A copy names its
 // group only by a hash, in its ticket.
 
-// CheckRecipients refuses copies for a group that the partition does not know, or whose owner would skip them. A Kafka
-// fetch names no group, so a Kafka member is recognized as an owner that has made no Claim. Locks of the partition up
-// to that of the producers may be held.
+// CheckRecipients refuses copies for a group that the partition does not know, or whose next reader may skip them.
+// A Kafka fetch names no group, and so makes no Claim. The group's last reader must therefore be known to have made one.
+// Locks of the partition up to that of the producers may be held.
 func (c *Groups) CheckRecipients(tickets []uint64) error {
 	for _, ticket := range tickets {
 		e := c.recipient(ticket)
@@ -21,10 +21,10 @@ func (c *Groups) CheckRecipients(tickets []uint64) error {
 				Detail: "the group that gave up this record no longer reads its partition",
 				Hint:   "start a member of that group, or " + c.intoAdvice()}
 		}
-		if c.hasOwnerWithoutClaim(e) {
+		if !c.lastReaderClaimed(e) {
 			return &protocol.Error{Code: protocol.BadRequest,
-				Detail: "the partition's owner is a Kafka member, which would skip the copy, or has not begun to read",
-				Hint:   "try again while the group has no Kafka members, or " + c.intoAdvice()}
+				Detail: "the partition's last reader in the group may be a Kafka member, which would skip the copy",
+				Hint:   "try again while the group has a member that is no Kafka client, or " + c.intoAdvice()}
 		}
 	}
 	return nil
@@ -58,12 +58,12 @@ func (c *Groups) recipient(ticket uint64) *offset.Entry {
 	return nil
 }
 
-// hasOwnerWithoutClaim reports whether a member owns the partition, and has made no Claim since this node leads it.
-func (c *Commits) hasOwnerWithoutClaim(e *offset.Entry) bool {
+// lastReaderClaimed reports whether the present or last reader of a group has made a Claim since this node leads the
+// partition.
+func (c *Commits) lastReaderClaimed(e *offset.Entry) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	owner := e.State().Owner
-	return owner.Member != 0 && c.claimants[e] != owner.Member
+	return c.claimants[e]
 }
 
 // noteClaimant records that the present owner of a group has made a Claim. e may be nil. The caller holds mu.
@@ -72,7 +72,14 @@ func (c *Commits) noteClaimant(e *offset.Entry) {
 		return
 	}
 	if c.claimants == nil {
-		c.claimants = make(map[*offset.Entry]uint64)
+		c.claimants = make(map[*offset.Entry]bool)
 	}
-	c.claimants[e] = e.State().Owner.Member
+	c.claimants[e] = true
+}
+
+// noteKafkaCommit records that a Kafka client reads for a group. One with a custom assignor is never an owner.
+func (c *Commits) noteKafkaCommit(group string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.claimants, c.table.Find(group))
 }
