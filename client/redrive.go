@@ -37,6 +37,9 @@ const (
 // redrivePage is how many dead letters are filtered before the selected ones are moved.
 const redrivePage = 10_000
 
+// redrivePageBytes ends a page early, because all its letters may be leased, and so be in memory, at once.
+const redrivePageBytes = 16 << 20
+
 // redriveIdle is how long Redrive waits for a letter that was ready at the start. Another consumer may have leased it.
 const redriveIdle = 3 * time.Second
 
@@ -64,8 +67,7 @@ type RedriveOptions struct {
 	// with Into.
 	OnlyFailed bool
 
-	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
-	// about 4 MiB or more, or one that fits max_message_bytes only when compressed, moves as without Atomic.
+	// Atomic states the default, that letters are moved in transactions.
 	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
@@ -94,9 +96,10 @@ type RedriveStats struct {
 // A letter is removed only if the queue that failed it gets the copy. It is an error and stays if that queue no longer
 // exists. With Into, one queue of that topic must get the copy, unless it has none.
 //
-// A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
-// for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
-// publishes the letter again. Letters that arrive meanwhile, or that another consumer holds, are left
+// A letter is removed and its copy is stored in one transaction, so no crash loses it or moves it twice. A letter of
+// about 4 MiB or more, or one that exceeds max_message_bytes, does not fit a transaction. It is removed once its copy is
+// durable, and a crash in between repeats the copy. When ctx ends, Redrive waits up to 3 s for the letters that it is
+// moving. Letters that arrive meanwhile, or that another consumer holds, are left
 // for the next call. Several calls at once share the letters. On a topic at its max_backlog it waits
 // as a producer with WaitOnBacklog does. Once that has timed out, it does not wait for the topic again: it moves
 // what fits, and returns one error for the rest.
@@ -301,11 +304,12 @@ func (r *redrive) pages(ctx context.Context, part *protocol.SubscriptionPartitio
 }
 
 // choose reads the letters at the offsets in ready without leasing them, and returns the indexes of those that the
-// filter and check accept, up to the limit. next is the first offset that it did not examine. With DryRun it counts the
+// filter and check accept, up to the limit or redrivePageBytes. next is the first offset that it did not examine. With DryRun it counts the
 // letters and returns none.
 func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) (chosen []int, next uint64, err error) {
 	end := ready[len(ready)-1] + 1
 	next = ready[0] + 1
+	span := 0 // bytes of the ready letters since the first that was chosen
 	for rec, err := range r.c.Read(ctx, r.topic, OfPartition(partition), From(protocol.At(ready[0])), Until(protocol.At(end)), SkipCorrupt(), IncludeQueueOnly()) {
 		if damage, ok := errors.AsType[*CorruptError](err); ok {
 			// Only damage to a ready letter is a failure, and the first scan has reported it.
@@ -348,7 +352,11 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 				chosen = append(chosen, i)
 			}
 		}
-		if r.o.Limit > 0 && r.sent+uint64(len(chosen)) >= r.o.Limit {
+		if isReady && len(chosen) > 0 {
+			span += messageSize(&rec.Record)
+		}
+		hasLimit := r.o.Limit > 0 && r.sent+uint64(len(chosen)) >= r.o.Limit
+		if hasLimit || span >= redrivePageBytes {
 			return chosen, next, nil
 		}
 	}
@@ -370,7 +378,7 @@ func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err err
 		return "", err
 	}
 	target := r.target(ctx, m.Topic)
-	if target.fit(&m) == doesNotFit {
+	if target.fit(&m, r.returnsToOrigin(rec)) == doesNotFit {
 		return "", tooLarge(m.size(), uint32(target.maxMessage))
 	}
 	return m.Topic, target.schema.Check(m.Value)
@@ -581,7 +589,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 			return ctx.Err()
 		}
 	}
-	if !r.batch.accepts(p, &m) { // with Atomic: the letter needs a new transaction
+	if !r.batch.accepts(p, &m) { // the letter needs a new transaction
 		if err := r.commitBatch(ctx); err != nil {
 			r.putBack(d)
 			return err
@@ -592,7 +600,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	if p != nil && p.cfg.oversized {
 		r.awaitMoves(ctx)
 		defer r.awaitMoves(ctx)
-	} else if r.o.Atomic && m.size() <= maxAtomicLetter {
+	} else if !r.drop && m.size() <= maxAtomicLetter {
 		return r.addToBatch(ctx, d, p, m)
 	}
 	// Publish the copy, and ack the letter once the copy is stored.
@@ -810,18 +818,18 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	m.Headers = headerList(original)
 	// If the counter does not fit, a step of a flow drops its origin header, which the broker added after it had
 	// checked the size.
-	if !target.addCounter(&m, count+1) && flow.IsStep(original) {
+	if !target.addCounter(&m, count+1, r.returnsToOrigin(rec)) && flow.IsStep(original) {
 		m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Name == flow.HeaderOrigin })
-		target.addCounter(&m, count+1)
+		target.addCounter(&m, count+1, r.returnsToOrigin(rec))
 	}
 	return m, target.err
 }
 
 // addCounter adds the header x-redriven to m, unless that would make the message too large.
-func (t redriveTarget) addCounter(m *Message, count uint64) (added bool) {
-	fit := t.fit(m)
+func (t redriveTarget) addCounter(m *Message, count uint64, isOrigin bool) (added bool) {
+	fit := t.fit(m, isOrigin)
 	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count, 10)})
-	fits := fit != doesNotFit && t.fit(m) == fit // the counter must not need another form of compression
+	fits := fit != doesNotFit && t.fit(m, isOrigin) == fit // the counter must not need another form of compression
 	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
 		m.Headers = m.Headers[:len(m.Headers)-1]
 		return false

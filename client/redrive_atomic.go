@@ -32,7 +32,7 @@ func (b *atomicBatch) accepts(p *Producer, m *Message) bool {
 	return len(b.letters) == 0 || p == b.producer && m.Topic == b.copies[0].Topic && b.bytes+m.size() <= atomicBatchBytes
 }
 
-// addToBatch adds a letter d and its copy m to the next transaction of an atomic redrive. It commits at once if the
+// addToBatch adds a letter d and its copy m to the next transaction of a redrive. It commits at once if the
 // batch is full, or if waiting for the next letter would only delay this one: the rate limit holds the next back, or an
 // ordered queue delivers it only after this ack.
 func (r *redrive) addToBatch(ctx context.Context, d *Delivery, p *Producer, m Message) error {

@@ -201,14 +201,14 @@ func (r *redrive) producer(ctx context.Context, m *Message, letter *Record) (*Pr
 	if err != nil {
 		return nil, err
 	}
-	kind := producerKind{to, r.target(ctx, m.Topic).fit(m)}
+	kind := producerKind{to, r.target(ctx, m.Topic).fit(m, r.returnsToOrigin(letter))}
 	if p := r.producers[kind]; p != nil {
 		return p, nil
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
 		c.redriveTo = to
 		c.fullTopics = r.full
-		c.converted = kind.fit == fitsAsDeflate
+		c.converted = kind.fit == fitsConverted
 		c.oversized = kind.fit == fitsAsLZ4 || c.converted
 		c.openFlags = protocol.OpenNoCreate // the topic may be deleted during the redrive
 		return nil

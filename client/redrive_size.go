@@ -7,19 +7,20 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// sizeFit is the form in which a message is within a topic's max_message_bytes. A Kafka producer can store a message
-// that fits only when it is compressed, and a redrive must be able to return it.
+// sizeFit is the form in which a topic accepts a message. A Kafka producer can store a message that is within
+// max_message_bytes only when it is compressed, and a redrive must be able to return it.
 type sizeFit uint8
 
 const (
 	fitsPlain     sizeFit = iota
 	fitsAsLZ4             // the broker accepts it in an LZ4 frame of its own
-	fitsAsDeflate         // as gzip would send it; the broker accepts it with rpc.RunConverted
+	fitsConverted         // the broker accepts it with rpc.RunConverted
 	doesNotFit
 )
 
-// fit returns the first form in which m is within the topic's limit. It tries no compression, then LZ4, then DEFLATE.
-func (t redriveTarget) fit(m *Message) sizeFit {
+// fit returns the first form in which the topic accepts m. It tries no compression, then LZ4, then DEFLATE. A topic
+// takes back what it has stored in any case, because nobody knows how well its producer had compressed that.
+func (t redriveTarget) fit(m *Message, isOrigin bool) sizeFit {
 	if uint64(m.size()) <= t.maxMessage {
 		return fitsPlain
 	}
@@ -36,16 +37,16 @@ func (t redriveTarget) fit(m *Message) sizeFit {
 	switch {
 	case shrunk && uint64(len(protocol.Frame(frame).Body())) <= t.maxMessage:
 		return fitsAsLZ4
-	case deflatesTo(protocol.Frame(plain).Body(), t.maxMessage):
-		return fitsAsDeflate
+	case isOrigin || deflatesTo(protocol.Frame(plain).Body(), t.maxMessage):
+		return fitsConverted
 	}
 	return doesNotFit
 }
 
-// deflatesTo reports whether DEFLATE shrinks data to at most limit bytes. It tries the default level of gzip, and also
+// deflatesTo reports whether DEFLATE shrinks data to at most limit bytes. It tries the best level of gzip, and also
 // Huffman coding alone, which does better on random digits, as zstd does.
 func deflatesTo(data []byte, limit uint64) bool {
-	for _, level := range []int{flate.HuffmanOnly, flate.DefaultCompression} {
+	for _, level := range []int{flate.HuffmanOnly, flate.BestCompression} {
 		var out bytes.Buffer
 		w, _ := flate.NewWriter(&out, level) // fails only for an unknown level
 		_, err := w.Write(data)

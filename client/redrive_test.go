@@ -267,7 +267,7 @@ func TestRedriveThatIsCancelledAndRepeatedStoresOneCopy(t *testing.T) {
 		var armed atomic.Bool
 		c := open(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
 			o.Refuse = func(op string) error {
-				if op == "PRODUCE" && armed.Swap(false) { // the first copies have arrived
+				if op == "TRANSACT" && armed.Swap(false) { // the first copies have arrived
 					cancel()
 					time.Sleep(time.Second)
 				}
@@ -366,5 +366,54 @@ func TestARedriveAsksOnlyThePartitionsThatHaveLetters(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, stats.Redriven)
 		require.Less(t, requests()-before, uint64(40))
+	})
+}
+
+func TestARedriveStoresNoCopyWhileItsLetterStays(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var killed atomic.Bool
+		c := open(t, testenv.Start(t, brokertest.Options{Server: func(o *server.Options) {
+			o.Refuse = func(op string) error {
+				if op == "SETTLE" && killed.Load() {
+					return &protocol.Error{Code: protocol.Denied}
+				}
+				return nil
+			}
+		}}).Addr())
+		_, err := producer(t, c).Send(t.Context(), client.Message{Topic: "t", Value: []byte("job")})
+		require.NoError(t, err)
+		bury(t, c, 1)
+
+		killed.Store(true)
+		_, _ = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{}) // no separate ack arrives
+		killed.Store(false)
+		testenv.Sleep(time.Hour)
+		_, err = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{})
+		require.NoError(t, err)
+		info, err := c.DescribeTopic(t.Context(), "t")
+		require.NoError(t, err)
+		require.EqualValues(t, 2, info.Partitions[0].End, "the job and one copy")
+	})
+}
+
+func TestARedriveLeasesOnlyAFewLargeLettersAtOnce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const letters, size = 4, 8 << 20
+		c := open(t, testenv.Start(t).Addr())
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicMaxMessageBytes(2*size))
+		require.NoError(t, err)
+		for range letters {
+			_, err := producer(t, c).Send(t.Context(), client.Message{Topic: "t", Value: make([]byte, size)})
+			require.NoError(t, err)
+		}
+		bury(t, c, letters)
+
+		stats, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Confirm: func(*client.Record) (bool, error) {
+			info, err := c.DescribeSubscription(t.Context(), "t.dlq", client.DeadLetterSubscription)
+			require.LessOrEqual(t, info.Counts.Leased, uint64(2))
+			return true, err
+		}})
+		require.NoError(t, err)
+		require.EqualValues(t, letters, stats.Redriven)
 	})
 }

@@ -345,7 +345,7 @@ func TestALimitBoundsTheCopiesThatAreSent(t *testing.T) {
 					if op == "PEEK" {
 						peeks.Add(1)
 					}
-					if op == "PRODUCE" {
+					if op == "TRANSACT" {
 						runs.Add(1)
 						return &protocol.Error{Code: protocol.Denied}
 					}
@@ -388,7 +388,7 @@ func TestAnOrderedSubscriptionWithSeveralLanesIsRedriven(t *testing.T) {
 }
 
 func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
-	for _, atomically := range []bool{false, true} {
+	for _, into := range []string{"t", "other"} {
 		testenv.Run(t, func(t *testing.T) {
 			c := testenv.Start(t).Client()
 			noise := rand.NewChaCha8([32]byte{})
@@ -402,15 +402,22 @@ func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
 			for _, value := range want {
 				letters = append(letters, letterOf(0, value))
 			}
-			store(t, c, append(letters, letterOf(0, padded(2000))))
-			_, err := c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
+			incompressible := padded(2000)
+			store(t, c, append(letters, letterOf(0, incompressible)))
+			_, err := c.EnsureTopic(t.Context(), "other")
+			require.NoError(t, err)
+			_, err = c.AlterTopic(t.Context(), into, protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
 			require.NoError(t, err)
 
-			stats, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Atomic: atomically})
-			require.ErrorIs(t, err, protocol.TooLarge)
-			require.EqualValues(t, 1, stats.Failed)
+			_, err = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Into: into})
+			if hasStoredThem := into == "t"; hasStoredThem {
+				require.NoError(t, err)
+				want = append(want, incompressible)
+			} else {
+				require.ErrorIs(t, err, protocol.TooLarge)
+			}
 			var got []string
-			for r, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
+			for r, err := range c.Read(t.Context(), into, client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
 				require.NoError(t, err)
 				_, counted := r.Headers.Get(client.HeaderRedriven)
 				require.True(t, counted)

@@ -207,7 +207,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return err == nil
 	}
 	// First redrive the letters that return to their own topic.
-	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Confirm: visible, Filter: func(r *client.Record) bool {
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Confirm: visible, Filter: func(r *client.Record) bool {
 		return returns(jobs.LetterOf(r)) && selected(r)
 	}})
 	if stats.Cancelled > 0 {
@@ -218,7 +218,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return stats.Redriven, errors.Join(refused, err)
 	}
 	// Then move the remaining letters into the destination.
-	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: true, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
+	rest, restErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
 		return !returns(jobs.LetterOf(r)) && selected(r)
 	}})
 	return stats.Redriven + rest.Redriven, errors.Join(refused, err, restErr)

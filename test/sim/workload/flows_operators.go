@@ -145,7 +145,6 @@ func (w *flows) redrive(ctx context.Context, topic string, limit uint64) error {
 	start := w.Now()
 	stats, err := w.admin.Redrive(ctx, topic+".dlq", client.RedriveOptions{
 		Limit:  limit,
-		Atomic: w.On("flows.redrives.atomic", 50),
 		Filter: isKilledByBug,
 		Confirm: func(letter *client.Record) (bool, error) {
 			j, _ := w.jobOf(letter)

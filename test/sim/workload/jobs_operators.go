@@ -196,7 +196,6 @@ func (w *jobs) list(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	atomic := w.On("redrives.atomic", 50)
 	var done model.Redrive
 	changeFilter := w.filterRace(ctx, rng, q)
 	confirm := func(letter *client.Record) (bool, error) {
@@ -207,7 +206,7 @@ func (w *jobs) redrive(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	var stats client.RedriveStats
 	var err error
 	done.Call, err = w.Call(func() (err error) {
-		stats, err = w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, Atomic: atomic, Confirm: confirm})
+		stats, err = w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, Confirm: confirm})
 		return err
 	})
 	w.Note("operator", "redrives %d letters, error %v", stats.Redriven, err)
