@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"context"
+
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/protocol"
@@ -11,7 +13,7 @@ import (
 // admitFlow checks a transaction that ends a job and continues its flow, and prepares the flow's records. A next step
 // in another topic is refused if its queue does not exist or would filter the step out, because the flow could then
 // never finish. The transaction's messages have already been admitted.
-func (p *Partition) admitFlow(m *txn.Request) error {
+func (p *Partition) admitFlow(ctx context.Context, m *txn.Request) error {
 	var e flow.Ending
 	if err := e.Decode(m.Flow, len(m.Shares)); err != nil {
 		return err
@@ -29,7 +31,38 @@ func (p *Partition) admitFlow(m *txn.Request) error {
 			return flow.Refusal("queue %q of topic %s would never run the step, because its filter does not match the step's header %q", e.Queue, next.name, p.Header)
 		}
 	}
-	return p.Flows().Prepare(m, &e)
+	return p.Flows().Prepare(m, &e, stepTargets{ctx, p, &m.Input})
+}
+
+// stepTargets implements flows.OtherTopics for one request.
+type stepTargets struct {
+	ctx    context.Context
+	source *Partition
+	input  *txn.Input
+}
+
+func (s stepTargets) PartitionOfKey(topic string, key []byte) (partition uint32, ok bool) {
+	t, err := s.source.topic.broker.Topic(topic)
+	if err != nil || t.replacesByKey() {
+		return 0, false
+	}
+	return t.Settings().KeyHash.Partition(key, uint32(len(t.Partitions()))), true
+}
+
+func (s stepTargets) Admit(share *txn.Share) error {
+	const ofFlow = true
+	source := s.source.BacklogLimiter().AsSource(s.input, share.Target.Topic)
+	return s.source.topic.broker.admitShare(s.ctx, share, source, ofFlow)
+}
+
+// replacesByKey reports whether a message replaces older ones of its key, through compaction or in a queue with latest.
+func (t *Topic) replacesByKey() bool {
+	for _, value := range t.subs.byGen.Range {
+		if value.(*subscription).latest.Load() {
+			return true
+		}
+	}
+	return t.Settings().Cleanup&protocol.CleanupCompact != 0
 }
 
 // lastHeaders returns the headers of the last message in frames, which have been verified. admitFlow uses them to check

@@ -43,6 +43,7 @@ type subscription struct {
 	pattern atomic.Pointer[match.Pattern] // of spec.Match, for flows; nil = none
 
 	deadLetter atomic.Pointer[string] // a copy of spec.DeadLetter, for the rights of redrives
+	latest     atomic.Bool            // spec has the setting latest, for flows
 }
 
 // setSpec replaces the queue's definition in the topic's table. If the filter changes, it also updates the copies that
@@ -50,10 +51,16 @@ type subscription struct {
 func (s *subscription) setSpec(spec protocol.SubscriptionSpec) {
 	changesFilter := spec.Match != s.spec.Match
 	s.spec = spec
-	s.deadLetter.Store(new(spec.DeadLetter))
+	s.publishSettings()
 	if changesFilter {
 		s.publishPattern()
 	}
+}
+
+// publishSettings updates the copies of settings that are read without the table's lock.
+func (s *subscription) publishSettings() {
+	s.deadLetter.Store(new(s.spec.DeadLetter))
+	s.latest.Store(s.spec.Settings.Get(protocol.SettingLatest) != 0)
 }
 
 // publishPattern updates the copies of the filter that are read without the table's lock.
@@ -88,7 +95,7 @@ func (l *subscriptions) add(s *subscription) {
 		l.byName = make(map[string]*subscription)
 	}
 	s.publishPattern()
-	s.deadLetter.Store(new(s.spec.DeadLetter))
+	s.publishSettings()
 	l.byName[s.name] = s
 	l.byGen.Store(s.generation, s)
 	l.count.Store(int32(len(l.byName)))

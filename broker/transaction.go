@@ -79,7 +79,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = flows.RemoveOrigins(m)
 	}
 	if m.Flow != nil && refusal == nil {
-		refusal = p.admitFlow(m)
+		refusal = p.admitFlow(ctx, m)
 	}
 	// Messages for other topics need a source topic that is not being deleted, and is marked as relaying them.
 	if relays && refusal == nil {

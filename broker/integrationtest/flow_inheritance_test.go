@@ -56,3 +56,40 @@ func TestWhatStepsInheritByDefault(t *testing.T) {
 		})
 	}
 }
+
+func TestAStepInAnotherTopicKeepsItsKeyUnlessThatWouldReplaceOthers(t *testing.T) {
+	for name, test := range map[string]struct {
+		source, target []client.QueueOption
+		key            string
+	}{
+		"default":             {key: "shop-1"},
+		"latest in the first": {source: []client.QueueOption{client.Latest()}, key: "shop-1"},
+		"latest in the other": {target: []client.QueueOption{client.Latest()}},
+		"inherit_key=no":      {source: []client.QueueOption{client.NoInheritKey()}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c := testenv.Start(t).Client()
+				_, err := c.EnsureTopic(t.Context(), "api", client.TopicPartitions(16))
+				require.NoError(t, err)
+				ofKey, err := producerOf(t, c).Send(t.Context(), client.Message{Topic: "api", Key: []byte("shop-1")})
+				require.NoError(t, err)
+				first, err := producerOf(t, c).Send(t.Context(), client.Message{Topic: "sync", Key: []byte("shop-1")})
+				require.NoError(t, err)
+				source, target := ensuredQueue(t, c, "sync", "q", test.source...), ensuredQueue(t, c, "api", "q", test.target...)
+				startWorkers(t, source, 1, func(ctx context.Context, d *client.Delivery) error {
+					return d.Then(ctx, client.Message{Topic: "api"})
+				})
+				startWorkers(t, target, 1, func(ctx context.Context, d *client.Delivery) error {
+					return d.AckWithResult(ctx, string(d.Key))
+				})
+				status, err := source.Wait(t.Context(), first.Job())
+				require.NoError(t, err)
+				require.Equal(t, test.key, status.Result)
+				if test.key != "" {
+					require.Equal(t, ofKey.Partition, status.Partition)
+				}
+			})
+		})
+	}
+}

@@ -240,7 +240,7 @@ func TestStepsInheritTheKeyAndPriorityOfTheirJob(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			require.Equal(t, map[string]string{"start": "tenant high", "delayed": inherited, "part": inherited, "own": "k low",
-				"callback": inherited, "far": " normal"}, seen)
+				"callback": inherited, "far": strings.Replace(inherited, "high", "normal", 1)}, seen)
 		})
 	}
 }

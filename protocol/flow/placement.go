@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// Placement is what only the leader of a job knows about its steps. It applies to those in the job's own topic.
+// Placement is what only the leader of a job knows about its steps.
 type Placement struct {
 	Home     txn.Target // the partition of the job
 	StayHome bool       // a batch waits for the steps, so their keys do not choose their partitions
@@ -20,6 +20,11 @@ type Placement struct {
 	KeyPartition uint32        // of Key
 	Lane         protocol.Lane // for the steps with the normal priority
 
+	// Steps without a key in the topics of PartitionsElsewhere get KeyElsewhere, and move to that partition. The other
+	// fields apply only to the job's own topic.
+	KeyElsewhere        []byte
+	PartitionsElsewhere map[string]uint32
+
 	// MustInherit refuses steps that cannot be given Key or Lane because of an application's codec. Otherwise they
 	// inherit nothing.
 	MustInherit bool
@@ -29,7 +34,7 @@ type Placement struct {
 // back to the job's partition. If not, the caller can skip rebuilding their frames.
 func (p *Placement) Changes(shares []txn.Share, e *Ending) bool {
 	leavesHome := func(s txn.Share) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
-	inherits := p.Key != nil || p.Lane != protocol.LaneNormal
+	inherits := p.Key != nil || p.Lane != protocol.LaneNormal || len(p.PartitionsElsewhere) > 0
 	if inherits && !p.MustInherit {
 		inherits = !slices.ContainsFunc(shares, hasCodec) && !hasCodec(txn.Share{Frames: e.Callback})
 	}
@@ -101,11 +106,14 @@ func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Ta
 	return placed, last, nil
 }
 
-// place gives a step in the job's own topic the priority and key that it inherits, and returns its partition. A step of
+// place gives a step the priority and key that it inherits, and returns its partition. A step of
 // a batch normally stays in the batch's partition. With RouteSideSteps, one that has its own key and is not followed by
 // the flow goes where its worker has sent it.
 func (p *Placement) place(s *Step, to txn.Target, followed bool) txn.Target {
 	if to.Topic != p.Home.Topic {
+		if partition, inherits := p.PartitionsElsewhere[to.Topic]; inherits && s.Key == nil {
+			s.Key, to.Partition = p.KeyElsewhere, partition
+		}
 		return to
 	}
 	if s.Prelude.EffectiveLane() == protocol.LaneNormal && p.Lane != protocol.LaneNormal {

@@ -13,12 +13,22 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// This file decides the partition, key, priority and queue of the steps in a job's own topic. Whether a step is accepted
+// This file decides the partition, key, priority and queue of a job's steps. Whether a step is accepted
 // must not depend on the partitions, the other queues or the queue's settings, because operators change those while flows run.
+
+// OtherTopics is what the placement of steps needs of the topics that they go to.
+type OtherTopics interface {
+	// PartitionOfKey returns the partition of a key in a topic. ok is false if messages with one key replace each other
+	// there.
+	PartitionOfKey(topic string, key []byte) (partition uint32, ok bool)
+	// Admit refuses steps that their partition would not take.
+	Admit(share *txn.Share) error
+}
 
 // stepSource is a job that returns steps, with what their placement needs to know of its queue.
 type stepSource struct {
 	log        *partlog.Log
+	others     OtherTopics
 	frames     *storage.FrameReader // for the job's message, so that it is read from the disk only once
 	job        uint64
 	queue      string
@@ -29,8 +39,8 @@ type stepSource struct {
 
 // newStepSource copies what placement needs to know of the job's queue, so that the steps can be placed without the
 // lock. The caller closes its reader, which holds nothing after an error.
-func (x *Service) newStepSource(in *txn.Input, kind flow.Kind) (stepSource, error) {
-	s := stepSource{log: x.log, job: in.Acks[0].Base, queue: in.Name}
+func (x *Service) newStepSource(in *txn.Input, kind flow.Kind, others OtherTopics) (stepSource, error) {
+	s := stepSource{log: x.log, others: others, job: in.Acks[0].Base, queue: in.Name}
 	log, err := x.log.Ready()
 	if err != nil {
 		return s, err
@@ -66,14 +76,15 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 // placement works out from the queue's settings where a job's steps go and what they inherit. The steps of a batch stay
 // in the job's partition. If they inherit the job's key or priority, it reads the job's message for those. A message
 // that is gone or damaged passes nothing on.
-func (s *stepSource) placement() (flow.Placement, error) {
+func (s *stepSource) placement(shares []txn.Share) (flow.Placement, error) {
 	placement := flow.Placement{Home: s.log.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
 	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight) || s.has(protocol.SettingKeyRate)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
 	inheritsKey, partsToo := s.inheritsKey()
 	placement.KeylessParts = !partsToo
-	if !inheritsKey && !s.has(protocol.SettingInheritPriority) {
+	elsewhere := s.topicsThatMayInherit(shares)
+	if !inheritsKey && !s.has(protocol.SettingInheritPriority) && len(elsewhere) == 0 {
 		return placement, nil
 	}
 	record, lane, err := logread.Record(s.frames, s.job)
@@ -90,14 +101,42 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	if s.has(protocol.SettingInheritPriority) {
 		placement.Lane = lane
 	}
+	if record.Key != nil && len(elsewhere) > 0 {
+		placement.KeyElsewhere = bytes.Clone(record.Key)
+		placement.PartitionsElsewhere = s.partitionsOfKey(elsewhere, record.Key)
+	}
 	mustInheritKey := placement.Key != nil && s.names(protocol.SettingInheritKey)
 	mustInheritLane := placement.Lane != protocol.LaneNormal && s.names(protocol.SettingInheritPriority)
 	placement.MustInherit = mustInheritKey || mustInheritLane
 	return placement, nil
 }
 
-// inheritsKey reports whether the steps get their job's key, and whether that includes the parts of a batch. Unless the
-// queue names inherit_key, they do not where a shared key does harm.
+// topicsThatMayInherit returns the other topics that get steps without a key, unless the queue has inherit_key=no.
+func (s *stepSource) topicsThatMayInherit(shares []txn.Share) (topics []string) {
+	if s.names(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritKey) {
+		return nil
+	}
+	for _, share := range shares {
+		if share.Target.Topic != s.log.Topic.Name() && hasKeylessStep(share.Frames) {
+			topics = append(topics, share.Target.Topic)
+		}
+	}
+	return topics
+}
+
+// partitionsOfKey returns the partition of a key in each of the topics in which steps can share it.
+func (s *stepSource) partitionsOfKey(topics []string, key []byte) map[string]uint32 {
+	partitions := make(map[string]uint32)
+	for _, topic := range topics {
+		if partition, ok := s.others.PartitionOfKey(topic, key); ok {
+			partitions[topic] = partition
+		}
+	}
+	return partitions
+}
+
+// inheritsKey reports whether the steps in the job's topic get its key, and whether that includes the parts of a batch.
+// Unless the queue names inherit_key, they do not where a shared key does harm.
 func (s *stepSource) inheritsKey() (steps, parts bool) {
 	if value, named := protocol.TopicSettings(s.settings).Get(protocol.SettingInheritKey); named {
 		return value != 0, value != 0
@@ -139,7 +178,7 @@ func PartitionOfKey(t env.Topic, key []byte) uint32 {
 // placeSteps rewrites the steps in a request with the key and the priority that they inherit from their job, and moves
 // them to the right partitions. An inherited key makes a message larger, so the size limits are checked again.
 func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
-	placement, err := s.placement()
+	placement, err := s.placement(m.Shares)
 	if err != nil || !placement.Changes(m.Shares, e) {
 		return err
 	}
@@ -151,6 +190,13 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 	for _, frames := range s.ownFrames(m, e) {
 		if _, err := txn.Verify(frames, s.log.Topic.Settings().MaxMessageBytes); err != nil {
 			return flow.Named("a step with its inherited key", err)
+		}
+	}
+	for i := range m.Shares {
+		if _, moved := placement.PartitionsElsewhere[m.Shares[i].Target.Topic]; moved {
+			if err := s.others.Admit(&m.Shares[i]); err != nil {
+				return flow.Named("a step with its inherited key", err)
+			}
 		}
 	}
 	return txn.CheckLimits(m)

@@ -13,7 +13,7 @@ import (
 // Prepare checks and completes the request with which a job ends with a result, successors or a batch, before anything
 // is stored. It refuses what could not work later, when nobody could be told. It then gives the steps their partitions,
 // inherited keys and origin, and addresses them to the job's queue. The caller has verified the frames.
-func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
+func (x *Service) Prepare(m *txn.Request, e *flow.Ending, others OtherTopics) error {
 	switch isLetter := m.Input.Name == settingrules.DeadLetterQueue; {
 	case isLetter && e.Kind == flow.KindResult:
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a dead letter's result", Actual: uint64(len(e.Result)),
@@ -29,7 +29,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending) error {
 	if err := flow.CheckSteps(flow.Messages(m.Shares...)); err != nil {
 		return err
 	}
-	source, err := x.newStepSource(&m.Input, e.Kind)
+	source, err := x.newStepSource(&m.Input, e.Kind, others)
 	if err != nil {
 		return err
 	}
