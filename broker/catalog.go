@@ -568,8 +568,13 @@ func (b *Broker) alter(name string, changes *settingrules.TopicDefinition, scope
 	if err := cmp.Or(protocol.ValidClientTopic(name), changes.Set.Check()); err != nil {
 		return nil, err
 	}
+	var retention time.Duration
+	if before, exists := b.topics.get(name); exists {
+		retention = before.Settings().Retention
+	}
 	t, err := b.catalog.alterTopic(name, changes, scope)
 	if err == nil && !t.outdates(changes.Settings) {
+		b.extendLetterRetention(t, retention)
 		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().MinDurability.String())
 	}
 	return t, err

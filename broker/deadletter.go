@@ -53,7 +53,7 @@ func (standalone) letterMark(p *Partition) uint64 {
 }
 
 // DeadLetterTopic returns the topic for t's dead letters. If needed, it creates that topic and its queue, with settings
-// derived from t: the same partitions, twice the retention but at least 14 days, and room for the reason in each
+// derived from t: the same partitions, a longer retention, and room for the reason in each
 // message. The queue keeps a letter past that retention until it is redriven or dropped. It records t as an origin
 // first, so that t's access rules cover the letters.
 func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error) {
@@ -65,7 +65,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 			{ID: protocol.SettingPartitions, Value: uint64(s.Partitions)},
 			{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)}, // a letter stays in the partition of its job
 			{ID: protocol.SettingDurability, Value: uint64(max(s.MinDurability, protocol.LevelDurable))},
-			{ID: protocol.SettingRetention, Value: uint64(max(2*s.Retention, min(s.Retention, 1)*14*24*time.Hour) / time.Millisecond)}, // 0 (unlimited) stays 0
+			{ID: protocol.SettingRetention, Value: uint64(letterRetention(s.Retention).Milliseconds())},
 			{ID: protocol.SettingMaxMessageBytes, Value: uint64(min(s.MaxMessageBytes+4*protocol.MaxReason, protocol.MaxMessageBytes))},
 		}
 		if s.Replicas != 0 {
@@ -86,6 +86,34 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 		return nil, err
 	}
 	return b.catalog.letters(to, t.Topic), nil
+}
+
+// letterRetention returns the retention of the dead-letter topic for a source with that retention. 0 is unlimited.
+func letterRetention(source time.Duration) time.Duration {
+	if source == 0 {
+		return 0
+	}
+	return max(2*source, 14*24*time.Hour)
+}
+
+// extendLetterRetention lets TOPIC.dlq follow a rise of the retention of t, which was before until now. A group that
+// reads t again needs its letters for as long as the records exist. A retention that a user has shortened is left alone,
+// and none is shortened, because nobody has confirmed what that would remove.
+func (b *Broker) extendLetterRetention(t *Topic, before time.Duration) {
+	letterTopic, exists := b.topics.get(t.name + protocol.DeadLetterSuffix)
+	if !exists {
+		return
+	}
+	present, wanted := letterTopic.Settings().Retention, letterRetention(t.Settings().Retention)
+	follows := before != 0 && present >= letterRetention(before)
+	isShorter := wanted == 0 || present < wanted
+	if unchanged := t.Settings().Retention == before; unchanged || !follows || !isShorter {
+		return
+	}
+	change := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(wanted.Milliseconds())}}
+	if _, err := b.catalog.alterTopic(letterTopic.name, &settingrules.TopicDefinition{Settings: change}, nil); err != nil {
+		b.log.Warn("cannot extend the retention of a dead-letter topic with that of its source", "topic", letterTopic.name, "error", err)
+	}
 }
 
 // letterQueueSpec returns the definition of the queue that holds the dead letters which t receives. If t has workers of its
