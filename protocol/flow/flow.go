@@ -67,19 +67,20 @@ func CheckHeader(name string, value []byte) error {
 	return nil
 }
 
-// MaxAttempts returns a job's own limit on attempts, or 0 if it has no valid one.
+// MaxAttempts returns a job's own limit on attempts, or 0 if it has none. A limit that is no decimal number counts as 1,
+// because its publisher may have meant that, and a dead letter is easier to repair than a repeated job.
 func MaxAttempts(headers protocol.Headers) uint16 {
-	text, has := headers.Get(HeaderMaxAttempts)
-	if !has {
+	text, _ := headers.Get(HeaderMaxAttempts)
+	if len(text) == 0 {
 		return 0
 	}
 	// The header of a dead letter is the limit of the letter's job.
 	if first, _, _, _ := headers.Next(); string(first) == jobwire.HeaderOriginTopic {
 		return 0
 	}
-	n, err := strconv.ParseUint(string(text), 10, 16)
-	if err != nil {
-		return 0
+	n, err := strconv.ParseUint(string(text), 10, 16) // the highest value if the number is too large
+	if errors.Is(err, strconv.ErrSyntax) {
+		return 1
 	}
 	return uint16(n)
 }
