@@ -39,6 +39,12 @@ func (m Message) WithMaxAttempts(n uint16) Message {
 	return m
 }
 
+// AllowingFailedParts returns the message as a callback that runs even if parts of its batch are dead or have expired.
+func (m Message) AllowingFailedParts() Message {
+	m.SetHeader(flow.HeaderAllowFailedParts, []byte("yes"))
+	return m
+}
+
 // Then acks the job and stores its successors, exactly once and only with this ack. They start together. Queue.Wait and
 // Queue.Cancel follow the last one, so the handle of the first job covers a whole chain:
 //
@@ -55,9 +61,9 @@ func (d *Delivery) ThenIn(ctx context.Context, queue string, next ...Message) er
 	return d.endWith(ctx, ending{kind: flow.KindThen, queue: queue}, next)
 }
 
-// Batch acks the job and stores up to MaxParts parts, as Then does. When the last part has ended in any way, the broker
-// adds the callback to the queue, which reads their outcomes with Parts. The job's handle follows the callback. Its
-// errors are those of Then.
+// Batch acks the job and stores up to MaxParts parts, as Then does. When the last part has ended, the broker adds
+// the callback to the queue, which reads their outcomes with Parts. If a part has failed, the callback becomes a dead
+// letter instead; see Message.AllowingFailedParts. The job's handle follows the callback. Its errors are those of Then.
 func (d *Delivery) Batch(ctx context.Context, parts []Message, callback Message) error {
 	return d.endWith(ctx, ending{kind: flow.KindBatch}, append(slices.Clip(parts), callback))
 }

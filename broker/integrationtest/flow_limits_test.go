@@ -47,7 +47,7 @@ func (b *batchTree) handle(ctx context.Context, d *client.Delivery) error {
 	}
 	part := client.Message{Key: d.Key, Value: make([]byte, len(d.Value)+1), Lane: client.Low}
 	callback := client.Message{Key: d.Key, Value: make([]byte, callbackBytes), Lane: client.Low}
-	return d.Batch(ctx, slices.Repeat([]client.Message{part}, b.parts), callback)
+	return d.Batch(ctx, slices.Repeat([]client.Message{part}, b.parts), callback.AllowingFailedParts())
 }
 
 // awaitCount lets time pass until a counter has a value. A refused job snoozes for up to five minutes, and in the worst

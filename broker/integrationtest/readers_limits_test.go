@@ -243,7 +243,7 @@ func TestADeadCallbackKeepsAPartThatWasRedrivenAfterItsDeath(t *testing.T) {
 			require.NoError(s, err)
 		}
 		want := strings.Repeat("r", 20_000)
-		require.NoError(s, next().Batch(s.Context(), []client.Message{step("part")}, step("callback")))
+		require.NoError(s, next().Batch(s.Context(), []client.Message{step("part")}, step("callback").AllowingFailedParts()))
 		require.NoError(s, next().Dead(s.Context(), "the part has failed"))
 		require.NoError(s, next().Dead(s.Context(), "so has the callback"))
 		redriveOne()

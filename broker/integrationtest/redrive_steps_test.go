@@ -23,6 +23,7 @@ import (
 //	bug       dies until repair.fix is called
 //	slow      snoozes until repair.release is called
 //	join      dies unless all its parts are acked
+//	strict    is a callback that does not allow failed parts
 //	retry     snoozes unless all its parts are acked
 //	busy      takes ten seconds before it reads its parts
 //	far       is stored in the topic "far"
@@ -100,7 +101,11 @@ func (r *repair) continueAfter(ctx context.Context, d *client.Delivery) error {
 	}
 	switch {
 	case isBatch:
-		return d.Batch(ctx, steps, client.Message{Key: r.key, Value: []byte(callback)})
+		m := client.Message{Key: r.key, Value: []byte(callback)}
+		if !strings.HasPrefix(callback, "strict") {
+			m = m.AllowingFailedParts()
+		}
+		return d.Batch(ctx, steps, m)
 	case next == "":
 		return nil
 	case strings.HasPrefix(next, "far"):
@@ -402,6 +407,6 @@ func TestRedrivenStepsStayCancelledBeyondRetention(t *testing.T) {
 		}
 		require.EqualValues(s, 1, cancelled())
 		s.Advance(31 * 24 * time.Hour)
-		require.Zero(s, cancelled())
+		require.EqualValues(s, 1, cancelled())
 	})
 }

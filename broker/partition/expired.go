@@ -16,6 +16,7 @@ func (q *queueState) trimTo(start uint64) {
 	q.extend(start)
 	before := q.machine.Counts()
 	q.noteChange(jobwire.OffsetsRemoved, q.machine.Floor(), start)
+	q.flows.Batches.Trimming(q.machine.Floor(), start, q.machine)
 	q.flows.Batches.Ended(q.machine.Floor(), start)
 	q.forgetProgress(0, start)
 	q.machine.Trim(start)

@@ -109,7 +109,7 @@ func (q *queueState) noteStep(f protocol.Frame) {
 	layout, isCallback := flow.CallbackIn(f, q.generation)
 	if !isCallback {
 		q.flows.Batches.Stored(f)
-	} else if q.flows.Batches.Call(layout, f.Header().Offset()) {
+	} else if q.flows.Batches.Call(layout, f) {
 		// The callback ends the job that returned the batch. Let a search for that job's outcome find this frame, and
 		// tell those who watch the job.
 		q.outcomeIndex.Add(layout.Parent, layout.Parent, logindex.Range{First: f.Index(), Last: f.Index()})

@@ -36,11 +36,7 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 			st.mentions.Add(&q.outcomeIndex, it.Base, it.End()-1)
 			if jobs.StateAfter(it.Verb) != protocol.StateRetrying {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
-				q.flows.Batches.Ended(it.Base, it.End())
-			}
-			if it.Verb == protocol.SettledExpired && it.Reason == jobs.ReasonWithdrawn {
-				// A callback was taken back to wait for redriven steps, so its batch owes it again.
-				q.flows.Batches.Withdrawn(it.Base, it.End(), st.now)
+				q.flows.NoteEnd(it)
 			}
 		}
 	}

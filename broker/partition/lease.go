@@ -119,6 +119,7 @@ func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (
 	// The steps that their flows no longer want must end before they can be picked.
 	q.flows.CancelLateMembers()
 	q.flows.WithdrawCallbacks()
+	q.flows.RejectBarredCallbacks()
 	leased := l.pick(credit, filter)
 	if credit > 0 {
 		q.limiter.Slots.EndTurn()

@@ -170,7 +170,7 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 		b.state, err = p.openStateForRun(b.ids)
 	case b.kind == appender.Delayed:
 		b.state, err = p.openState()
-	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.HasDeadSteps.Load():
+	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.ExpectsCopies.Load():
 		b.state = p.lockState()
 	}
 	if err != nil {

@@ -32,14 +32,16 @@ func (st *state) applyDeadSteps(r *flow.DeadSteps) {
 	st.noteDeadSteps()
 }
 
-// noteDeadSteps updates the flag that says whether any queue remembers a dead step of a flow. Publishes read the flag
-// without the lock, and look for redriven copies of such steps only while it is set.
+// noteDeadSteps updates the flags that say whether any queue remembers a dead step of a flow. Publishes read them
+// without the lock, and look for redriven copies only while one can arrive.
 func (st *state) noteDeadSteps() {
-	found := false
+	found, expectsCopies := false, false
 	for _, q := range st.queues {
 		found = found || q.flows.Batches.DeadSteps() > 0
+		expectsCopies = expectsCopies || q.flows.Batches.ExpectsCopies()
 	}
 	st.part.flows.HasDeadSteps.Store(found)
+	st.part.flows.ExpectsCopies.Store(expectsCopies)
 }
 
 // forgetDeadSteps makes each queue forget its old dead steps, so that their memory does not grow forever, and appends

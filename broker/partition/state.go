@@ -251,7 +251,7 @@ func (st *state) feed(b []byte) {
 // run the copy.
 func (st *state) feedFrame(f protocol.Frame) {
 	st.applyMarks(f)
-	if st.part.flows.HasDeadSteps.Load() && f.Opcode() == protocol.ControlNone {
+	if st.part.flows.ExpectsCopies.Load() && f.Opcode() == protocol.ControlNone {
 		st.copies.Find(f, st.routeCopy)
 	}
 }

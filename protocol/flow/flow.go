@@ -9,6 +9,7 @@
 package flow
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -45,6 +46,8 @@ const (
 	HeaderBatch       = "x-batch"        // of a callback: its Layout
 	HeaderMaxAttempts = "x-max-attempts" // replaces the queue's max_attempts
 	HeaderTimeout     = "x-timeout-ms"   // replaces the worker's time limit for a handler
+
+	HeaderAllowFailedParts = "x-allow-failed-parts" // of a callback, with any value: it runs even if parts have failed
 )
 
 // CheckHeader refuses a header that gives a job a limit which queues or workers could not apply.

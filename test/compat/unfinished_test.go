@@ -117,11 +117,19 @@ func (u unfinished) finishFlows() {
 	require.Equal(t, "waiting", waiting.State.String())
 	require.Equal(t, "2 of 3 parts", waiting.Progress)
 
-	require.Equal(t, []string{"inner part#1", "inner callback#1", "callback#1"}, workOn(t, u.c, topic, "q", 3))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	q, err := u.c.Queue(topic, "q", client.NoCreate())
 	require.NoError(t, err)
+	// The callback does not allow failed parts, so it runs only if the dead one is cancelled.
+	for part, err := range q.Parts(ctx, client.JobAt(0, waiting.Offset)) {
+		require.NoError(t, err)
+		if part.State == protocol.StateDead {
+			_, err := q.Cancel(ctx, client.JobAt(0, part.Offset))
+			require.NoError(t, err)
+		}
+	}
+	require.Equal(t, []string{"inner part#1", "inner callback#1", "callback#1"}, workOn(t, u.c, topic, "q", 3))
 	callback, err := q.Wait(ctx, openFlow)
 	require.NoError(t, err)
 	require.Equal(t, "acked", callback.State.String())

@@ -63,7 +63,7 @@ func (list *rawSteps) UnmarshalJSON(raw []byte) error {
 // jobBatch is the field batch of an ack.
 type jobBatch struct {
 	Parts    rawSteps `json:"parts,omitzero" doc:"At most 10,000 jobs for this queue."`
-	Callback rawStep  `json:"callback" doc:"The job that starts when the last part has ended in any way."`
+	Callback rawStep  `json:"callback" doc:"The job that starts when the last part has ended. If a part has failed, it becomes a dead letter, unless it has the header x-allow-failed-parts."`
 }
 
 var batchDecoder = newObjectDecoder[jobBatch]()

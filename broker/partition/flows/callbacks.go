@@ -167,3 +167,15 @@ func (q *Queue) WithdrawCallbacks() {
 		}
 	}
 }
+
+// RejectBarredCallbacks makes dead letters of the callbacks whose batches have failed parts. This is called before each
+// lease, so that no worker gets one.
+func (q *Queue) RejectBarredCallbacks() {
+	q.Batches.RejectBarred(func(callback uint64, reason string) (reached bool) {
+		machine := q.owner.Machine()
+		if machine.Reject(callback, reason, q.owner.Decisions()) {
+			q.owner.Collect()
+		}
+		return callback < machine.End()
+	})
+}

@@ -1,9 +1,13 @@
 package flows
 
 import (
+	"strings"
+
 	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -62,5 +66,20 @@ func (q *Queue) ApplyEnding(job uint64, r *txn.Record, e *flow.Ending, own txn.S
 		q.Batches.Start(job, share, e.Callback)
 	} else if r.Shares[e.Share].Target == own.Target {
 		q.Batches.Continue(job, share)
+	}
+}
+
+// NoteEnd tells the open batches how some jobs have ended, live or during replay.
+func (q *Queue) NoteEnd(it *protocol.Settled) {
+	q.Batches.Ended(it.Base, it.End())
+	expired := it.Verb == protocol.SettledExpired
+	switch {
+	case it.Verb == protocol.SettledDead:
+		q.Batches.Died(it.Base, it.End())
+	// A callback was taken back to wait for redriven steps, so its batch owes it again.
+	case expired && it.Reason == jobs.ReasonWithdrawn:
+		q.Batches.Withdrawn(it.Base, it.End(), q.owner.Now())
+	case expired && !strings.HasPrefix(it.Reason, jobwire.ReasonCancelled):
+		q.Batches.Expired(it.Base, it.End())
 	}
 }

@@ -32,6 +32,8 @@ type Host interface {
 type Service struct {
 	// HasDeadSteps is false if no queue remembers a dead step. The partition writes it under its lock.
 	HasDeadSteps atomic.Bool
+	// ExpectsCopies is false if no new message can be the copy of one. It is written likewise.
+	ExpectsCopies atomic.Bool
 
 	log      *partlog.Log
 	appender *appender.Appender

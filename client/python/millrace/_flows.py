@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, ValuesView
-from dataclasses import dataclass, field, fields, is_dataclass
+from dataclasses import dataclass, field, fields, is_dataclass, replace
 from types import MethodType
 from typing import Any
 
@@ -41,10 +41,15 @@ class Then[R = Any](Flow[R]):
 
 
 class Batch[R = Any](Flow[R]):
-    """Runs the parts, and when all have ended in any way, the callback. That finds their statuses in `job.parts`."""
+    """Runs the parts, and then the callback, which finds their statuses in `job.parts`.
 
-    def __init__(self, parts: Iterable[Step[object]], callback: Step[R]) -> None:
+    If a part is dead or has expired, the callback becomes a dead letter, unless `allow_failed_parts` is set.
+    """
+
+    def __init__(self, parts: Iterable[Step[object]], callback: Step[R], *, allow_failed_parts: bool = False) -> None:
         super().__init__([*parts, callback])
+        if allow_failed_parts:
+            self.steps[-1] = replace(callback, headers={**(callback.headers or {}), "x-allow-failed-parts": "yes"})
 
 
 @dataclass(slots=True, kw_only=True)

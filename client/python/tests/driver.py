@@ -42,7 +42,7 @@ def finish(end: Fields) -> object:
             return millrace.Then(step, also=also)
         case "batch":
             *parts, callback = [millrace.Step(value) for value in end["steps"]]
-            return millrace.Batch(parts, callback)
+            return millrace.Batch(parts, callback, allow_failed_parts=True)
         case "release":
             raise millrace.Release
     return end["text"] or None

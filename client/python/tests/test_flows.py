@@ -51,7 +51,7 @@ def total(label: str) -> str:
 
 @app.task
 async def sum_squares(numbers: list[int]) -> Batch[str]:
-    return Batch([square.bind(n) for n in numbers], total.bind("sum"))
+    return Batch([square.bind(n) for n in numbers], total.bind("sum"), allow_failed_parts=True)
 
 
 @app.task

@@ -24,12 +24,22 @@ export class Then<Value = unknown> {
   }
 }
 
-/** Runs the parts, and when all have ended in any way, the callback. That finds their statuses in `job.parts`. */
+/**
+ * Runs the parts, and then the callback, which finds their statuses in `job.parts`. If a part is dead or has expired, the
+ * callback becomes a dead letter, unless `allowFailedParts` is set.
+ */
 export class Batch<PartValue = unknown, CallbackValue = unknown> {
   readonly parts: Part<PartValue>[];
+  readonly callback: Callback<CallbackValue>;
 
-  constructor(parts: Iterable<Part<PartValue>>, readonly callback: Callback<CallbackValue>) {
+  constructor(
+    parts: Iterable<Part<PartValue>>,
+    callback: Callback<CallbackValue>,
+    { allowFailedParts = false }: { allowFailedParts?: boolean } = {},
+  ) {
     this.parts = [...parts];
+    this.callback = callback;
+    if (allowFailedParts) this.callback = { ...callback, headers: { ...callback.headers, 'x-allow-failed-parts': 'yes' } };
   }
 }
 

@@ -56,7 +56,7 @@ function finish({ verb, text, seconds, steps = [], topic }: End): unknown {
   const others = steps.slice(0, -1).map(value => ({ value }));
   const last = { value: steps.at(-1) };
   if (verb === 'then') return new Then({ ...last, topic }, { also: others.map(step => ({ ...step, topic })) });
-  if (verb === 'batch') return new Batch(others, last);
+  if (verb === 'batch') return new Batch(others, last, { allowFailedParts: true });
   if (verb === 'fail') throw new Error(text);
   if (verb === 'cause') throw new Error('wrapped', { cause: new Error(text) });
   if (verb === 'retry') throw new RetryIn(seconds * 1000, text);

@@ -209,7 +209,7 @@ func (j *plannedJob) end(ctx context.Context, d *client.Delivery, run int, resul
 		for _, part := range j.parts {
 			parts = append(parts, part.message(run, d.Key))
 		}
-		return d.Batch(ctx, parts, j.next.message(run, d.Key))
+		return d.Batch(ctx, parts, j.next.message(run, d.Key).AllowingFailedParts())
 	case model.Rejects:
 		return d.Dead(ctx, "rejected")
 	case model.Fails:

@@ -142,7 +142,7 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 				}
 				return d.Then(job, next...)
 			case step.Batch != nil:
-				return d.Batch(job, messagesOf(step.Batch.Parts...), messagesOf(step.Batch.Callback)[0])
+				return d.Batch(job, messagesOf(step.Batch.Parts...), messagesOf(step.Batch.Callback)[0].AllowingFailedParts())
 			case (w.Results || step.Returns != "") && step.Result == Ack:
 				return d.AckWithResult(job, cmp.Or(step.Returns, ResultText))
 			}

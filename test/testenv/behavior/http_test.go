@@ -292,7 +292,8 @@ func settlementOf(w Worker, step Step) (verb string, body fields) {
 	case step.Then != nil:
 		body["then"] = stepsOf(step.Then...)
 	case step.Batch != nil:
-		body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": stepsOf(step.Batch.Callback)[0]}
+		callback := fields{"value": step.Batch.Callback, "headers": fields{"x-allow-failed-parts": "yes"}}
+		body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": callback}
 	case (w.Results || step.Returns != "") && step.Result == Ack:
 		body["result"] = cmp.Or(step.Returns, ResultText)
 	}

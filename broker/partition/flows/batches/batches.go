@@ -1,6 +1,6 @@
 // Package batches is the state machine of the open batches of one queue in one partition. It has no clock, lock or I/O.
 //
-// It counts no outcomes. A batch knows the offsets of its members, and the queue knows which of them are unsettled, so
+// It counts no successes. A batch knows the offsets of its members, and the queue knows which of them are unsettled, so
 // a part that runs twice, or ends in an unusual way, needs no rule of its own. The members are the parts, and the jobs
 // in which parts continue. A batch watches only its last unsettled member, and is due for a check when that ends.
 package batches
@@ -59,7 +59,7 @@ type Batch struct {
 	flow.Layout
 	Stage    Stage
 	Callback protocol.Frame // while it is Running
-	Reason   string         // why it is Cancelled
+	Reason   string         // why it is Cancelled; if it is Called, why its callback must not run, if so
 
 	CallbackAt uint64 // the offset of the callback of a batch that was reopened; 0 = it has none
 	graceEnd   int64  // see AwaitsRedrive; 0 = it has not begun
@@ -138,6 +138,7 @@ type Table struct {
 
 	dead    deadSteps
 	exposed []*Batch // see ExposedCallbacks
+	barred  []*Batch // see RejectBarred
 	graces  []grace  // in the order of their ends
 }
 
@@ -386,10 +387,10 @@ func (t *Table) Latest(job uint64) uint64 {
 	return job
 }
 
-// Call is told that the callback of a batch was stored at an offset, and reports whether the batch was waiting for
+// Call is told that the callback of a batch was stored in the frame f, and reports whether the batch was waiting for
 // that. The callback then becomes the batch's only member, and also a member of the batch around it.
-func (t *Table) Call(l flow.Layout, offset uint64) bool {
-	b := t.open[l.Parent]
+func (t *Table) Call(l flow.Layout, f protocol.Frame) bool {
+	b, offset := t.open[l.Parent], f.Header().Offset()
 	switch {
 	case b == nil || !b.Stage.OwesCallback():
 		return false
@@ -411,6 +412,7 @@ func (t *Table) Call(l flow.Layout, offset uint64) bool {
 	b.members, b.inner = nil, nil
 	t.addMembers(b, callback)
 	t.link(b.Parent, offset)
+	t.judge(b, f)
 	return true
 }
 

@@ -2,7 +2,9 @@ package batches
 
 import (
 	"container/list"
+	"slices"
 
+	"github.com/millrace-mq/millrace/internal/bit"
 	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
@@ -25,6 +27,7 @@ type lineage struct {
 	parent    uint64
 	outer     *lineage // of the batch that contains it; may be nil
 	cancelled string   // the reason; empty = it was not cancelled
+	failed    int      // its own dead steps that are neither redriven nor cancelled
 
 	// These include the inner batches.
 	steps      int
@@ -60,6 +63,13 @@ func (s *deadStep) unredriven() int {
 	return 1
 }
 
+// countFailure adds change to lineage.failed of the step's batch, if the step counts there.
+func (s *deadStep) countFailure(change int) {
+	if s.batch != nil && s.unredriven() > 0 && s.cancelled == "" {
+		s.batch.failed += change
+	}
+}
+
 // equalSteps is the dead steps with one fingerprint: identical parts, and copies that have died again. They are
 // interchangeable. They are forgotten together, or the copy of a forgotten one would pass for a duplicate.
 type equalSteps struct {
@@ -74,6 +84,7 @@ type deadSteps struct {
 	order         list.List           // of *equalSteps, by their last death
 	lineages      map[uint64]*lineage // by parent
 	copies        flow.Ranges         // see Table.Copies
+	byAddress     uint64              // how many were entered with DeathByAddress
 }
 
 // add remembers a dead step by its offset, and by the fingerprint with which its copy is recognized. Beyond
@@ -93,6 +104,8 @@ func (d *deadSteps) add(s *deadStep) {
 	equal := element.Value.(*equalSteps)
 	equal.steps = append(equal.steps, s)
 	d.count(s.batch, 1, s.unredriven())
+	s.countFailure(1)
+	d.byAddress += bit.Of[uint64](s.isByAddress())
 	d.forget(len(d.byOffset) - MaxDeadSteps)
 }
 
@@ -116,6 +129,8 @@ func (d *deadSteps) forget(n int) {
 			delete(d.byOffset, s.Offset)
 			delete(d.byFingerprint, s.Fingerprint)
 			d.count(s.batch, -1, -s.unredriven())
+			s.countFailure(-1)
+			d.byAddress -= bit.Of[uint64](s.isByAddress())
 		}
 		n -= len(equal.steps)
 	}
@@ -190,6 +205,13 @@ func DeathByAddress(job uint64) flow.Death {
 	return flow.Death{Offset: job, Fingerprint: job, CallbackOf: flow.NoBatch}
 }
 
+func (s *deadStep) isByAddress() bool { return !s.withheld && s.Death == DeathByAddress(s.Offset) }
+
+// ExpectsCopies reports whether a new message can be the copy of a dead step.
+func (t *Table) ExpectsCopies() bool {
+	return t != nil && uint64(len(t.dead.byOffset)) > t.dead.byAddress
+}
+
 // ForgetByAddress removes the jobs of [base, end) that were entered with DeathByAddress, because they run again.
 func (t *Table) ForgetByAddress(base, end uint64) {
 	if t == nil {
@@ -201,6 +223,7 @@ func (t *Table) ForgetByAddress(base, end uint64) {
 			d.order.Remove(d.byFingerprint[job])
 			delete(d.byFingerprint, job)
 			delete(d.byOffset, job)
+			d.byAddress--
 		}
 	}
 	d.limitCopies()
@@ -244,11 +267,15 @@ func (t *Table) Copies() flow.Ranges {
 }
 
 // OldDeadSteps counts the dead steps that are old enough to be forgotten: from the oldest on, those that lie before
-// offset and died before time. Identical steps are forgotten together, so their last one decides.
+// offset and died before time. Identical steps are forgotten together, so their last one decides. The count ends at
+// a cancelled step, whose letter may wait for any time, and must never be redriven.
 func (t *Table) OldDeadSteps(offset uint64, time int64) (n int) {
 	for element := t.dead.order.Front(); element != nil; element = element.Next() {
 		steps := element.Value.(*equalSteps).steps
-		if last := steps[len(steps)-1]; last.Offset >= offset || last.at >= time {
+		last := steps[len(steps)-1]
+		isRecent := last.Offset >= offset || last.at >= time
+		isCancelled := func(s *deadStep) bool { return t.dead.cancellation(s) != "" }
+		if isRecent || slices.ContainsFunc(steps, isCancelled) {
 			break
 		}
 		n += len(steps)
@@ -312,8 +339,7 @@ func (t *Table) FateOf(job uint64) (fate Fate, known bool) {
 	s := t.dead.byOffset[job]
 	b := t.open[s.CallbackOf]
 	waiting := b != nil && b.Stage == Withheld && b.CallbackAt == job
-	byAddress := !s.withheld && s.Death == DeathByAddress(job)
-	return Fate{Next: s.next, Withheld: s.withheld, Waiting: waiting, Cancelled: t.dead.cancellation(s), ByAddress: byAddress}, true
+	return Fate{Next: s.next, Withheld: s.withheld, Waiting: waiting, Cancelled: t.dead.cancellation(s), ByAddress: s.isByAddress()}, true
 }
 
 // MayResume reports whether a redrive could still continue the work of a job. That is so if the job is a dead step
@@ -337,6 +363,7 @@ func (t *Table) cancelDeadSteps(job uint64, reason string) {
 		l.cancelled = reason
 	}
 	if s := t.dead.byOffset[job]; s != nil && s.cancelled == "" {
+		s.countFailure(-1)
 		s.cancelled = reason
 		t.Cancel(s.CallbackOf, reason)
 	}

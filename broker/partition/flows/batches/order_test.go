@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 )
 
@@ -47,7 +48,7 @@ func TestTheBatchOfACallbackKeepsThePlaceOfItsFlow(t *testing.T) {
 	table := new(Table)
 	open(table, 0, 100)
 	open(table, 1, 200)
-	require.True(t, table.Call(flow.Layout{Parent: 0}, 300))
+	require.True(t, table.Call(flow.Layout{Parent: 0}, callbackAt(t, 300)))
 	open(table, 300, 400)
 	require.Equal(t, MemberOfFirst, table.MembershipOf(400))
 }
@@ -56,7 +57,7 @@ func TestARestoredInnerCallbackPrecedesItsOwner(t *testing.T) {
 	table := new(Table)
 	open(table, 0, 100)
 	open(table, 100, 200)
-	require.True(t, table.Call(flow.Layout{Parent: 100}, 300))
+	require.True(t, table.Call(flow.Layout{Parent: 100}, callbackAt(t, 300)))
 	table.Cancel(0, "") // so that it needs no valid callback
 	restored, err := Restore(table.AppendSnapshot(nil))
 	require.NoError(t, err)
@@ -82,4 +83,12 @@ func TestMembersAreFoundByOffset(t *testing.T) {
 		require.Equal(t, want, end)
 		require.Equal(t, job == 105, listed)
 	}
+}
+
+func callbackAt(t *testing.T, offset uint64) protocol.Frame {
+	var batch protocol.Batch
+	require.NoError(t, batch.Add(nil, []byte("callback"), nil))
+	f := protocol.Frame(batch.Seal())
+	f.Header().SetOffset(offset)
+	return f
 }

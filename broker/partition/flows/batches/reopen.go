@@ -47,6 +47,7 @@ func (t *Table) Redriven(offset, fingerprint uint64, counted bool, now int64) Ve
 		return NoCopy
 	}
 	// The message is the copy of the dead step s.
+	s.countFailure(-1)
 	s.next = offset
 	d.addCopy(offset)
 	d.count(s.batch, 0, -1)
@@ -109,7 +110,7 @@ func (t *Table) reopen(l *lineage) *Batch {
 		return b
 	}
 	if b.Stage == Called {
-		b.Stage = Reopened
+		b.Stage, b.Reason = Reopened, ""
 		if len(b.members) > 0 {
 			b.CallbackAt, b.members = b.members[0].Base, nil
 			t.exposed = append(t.exposed, b)

@@ -74,6 +74,9 @@ func Restore(src []byte) (*Table, error) {
 				return nil, err
 			}
 		}
+		if b.Stage == Called && b.Reason != "" {
+			t.barred = append(t.barred, b)
+		}
 		t.insert(b, owner)
 		t.enterOrder(b, owner)
 	}
