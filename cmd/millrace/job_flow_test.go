@@ -304,6 +304,8 @@ func TestCommandsCancelAdditionalSuccessorsAndDeadFirstJobs(t *testing.T) {
 			"bad":  func(ctx context.Context, d *client.Delivery) error { return d.Dead(ctx, "bug") },
 		}.start(t, b, "t", "q")
 		require.Regexp(t, `2 successors\n *1\+1 +t/0@2 +q +slow +retrying`, run("jobs flow q t/0@0"))
+		require.Contains(t, talk(b, "", "jobs", "cancel", "q", "t/0@0", "--dry-run").stderr, "would cancel 2 jobs")
+		require.NotContains(t, run("jobs flow q t/0@0"), "cancelled")
 		run("jobs cancel q t/0@0")
 		require.Regexp(t, `"state":"cancelled".*"also":1`, run("jobs flow q t/0@0 -o json"))
 

@@ -73,11 +73,12 @@ var CancelCommand = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Cancel a job in any state",
 	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
-		"A delayed job is refused if the topic has another queue or a group; millrace delay cancel cancels it for all. " +
+		"The topic's other queues and groups still get the message, also if it is delayed. " +
 		"For a job that was redriven, the copy is cancelled.\n" +
 		"# Flows\n" +
 		"For a job that has continued, the current step of its flow is cancelled, or the unfinished parts and the callback " +
-		"of its batch. Cancelling a part ends only that part, and the callback still runs.\n" +
+		"of its batch. If that ends several jobs, the command asks for the queue's name at a terminal, unless --yes is given. " +
+		"Cancelling a part ends only that part, and the callback still runs.\n" +
 		"# Exit codes\n" +
 		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace queues create emails mailer`,
@@ -86,7 +87,8 @@ var CancelCommand = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		o := selection{command: "jobs cancel"}
 		o.register(fs)
-		return func(ctx context.Context, c *cli.Call) error { return o.withJob(ctx, c, cancel) }
+		confirmed := cancellation{verb.ConsentFlags(fs, "cancelled")}
+		return func(ctx context.Context, c *cli.Call) error { return o.withJob(ctx, c, confirmed.run) }
 	},
 }
 
@@ -245,20 +247,4 @@ func (q reportingQueue) Wait(ctx context.Context, job client.Job) (s client.JobS
 		}
 	}
 	return s, err
-}
-
-// cancel cancels a job and prints its status. It fails if the job had already ended in another way.
-func cancel(ctx context.Context, c *cli.Call, t target) error {
-	q, err := t.client.Queue(t.topic, t.queue)
-	if err != nil {
-		return err
-	}
-	s, err := q.Cancel(ctx, t.job)
-	if err == nil {
-		err = show(c, t.of(s), s, "")
-	}
-	if err == nil && s.State != protocol.StateCancelled {
-		return fmt.Errorf("the job was already %s", stateText(s))
-	}
-	return err
 }
