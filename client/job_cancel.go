@@ -112,15 +112,13 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 		if chained { // the current step of the flow may be in another queue
 			q, job.topic, job.lookup.ID = q.ofStep(status.Topic, status.Queue), "", ""
 		}
-		// A step belongs to its flow, which is cancelled in every queue.
-		if status.State == protocol.StateDelayed && !chained {
-			if err := q.requireSoleReader(ctx, &status); err != nil {
-				return status, err
-			}
-		}
 		// cancelOnce gets a copy of the status, which it marks as cancelled if it ends a leased job.
 		target := status
-		cancelErr := q.cancelOnce(ctx, &target, job.lookup.ID)
+		cancel := q.cancelOnce
+		if status.State == protocol.StateDelayed && !chained { // a step belongs to its flow, which is cancelled in every queue
+			cancel = q.cancelDelayed
+		}
+		cancelErr := cancel(ctx, &target, job.lookup.ID)
 		wasDead := status.State == protocol.StateDead
 		if wasDead && errors.Is(cancelErr, protocol.Denied) {
 			// The caller may not cancel the dead letter. The job has ended anyway, so its status is the answer.
@@ -157,23 +155,36 @@ func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 	return status, err
 }
 
-// requireSoleReader refuses to cancel the delayed job s if its partition has another queue or a group, which would lose
-// the message too.
-func (q *Queue) requireSoleReader(ctx context.Context, s *JobStatus) error {
+// cancelDelayed is cancelOnce for a delayed job that the topic's other queues and groups must still get. If it has none,
+// the message is removed, which frees its memory.
+func (q *Queue) cancelDelayed(ctx context.Context, s *JobStatus, id string) error {
 	topic, name := q.cfg.Topic, q.cfg.Spec.Name
 	var others jobwire.Readers
 	err := q.c.link.Ask(ctx, protocol.OpOtherReaders, topic, &jobwire.OtherReaders{Partition: s.Partition, Name: name}, &others)
-	if err != nil || others == (jobwire.Readers{}) {
+	if err != nil {
 		return err
 	}
-	other := "the queue " + others.Subscription
-	if others.Subscription == "" {
-		other = "the group " + others.Group
+	if others == (jobwire.Readers{}) {
+		return q.cancelOnce(ctx, s, id)
 	}
-	ticket := protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}
-	return &protocol.Error{Code: protocol.BadRequest,
-		Detail: fmt.Sprintf("the job is delayed, so cancelling it in %s would also take it from %s", name, other),
-		Hint:   fmt.Sprintf("cancel it for all readers of the topic with millrace delay cancel %s", ticket)}
+	if ctx, err = q.bind(ctx, protocol.OpScheduleCancelJob, s); err != nil {
+		return err
+	}
+	job := jobwire.DelayedJob{Partition: s.Partition, Index: s.Ticket, Queue: name}
+	if id != "" {
+		job.IDHash = jobwire.HashID([]byte(id))
+	}
+	return q.c.link.Ask(ctx, protocol.OpScheduleCancelJob, topic, &job, new(protocol.ScheduleReply))
+}
+
+// bind ties a request about the job s to the present topic and queue, so that it cannot hit others that are created with
+// their names.
+func (q *Queue) bind(ctx context.Context, op protocol.Opcode, s *JobStatus) (context.Context, error) {
+	ctx, err := binding.Observe(ctx, q.c.link, op, q.cfg.Topic, q.cfg.Spec.Name)
+	if err != nil {
+		return ctx, err
+	}
+	return ctx, binding.From(ctx).CheckTopic(q.cfg.Topic, s.TopicID)
 }
 
 // cancelOnce sends the cancellation that fits the job's state in s: for a message in a queue, or for a delayed one. A
@@ -185,12 +196,8 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 	if s.State == protocol.StateDelayed {
 		op = protocol.OpScheduleCancel
 	}
-	// Bind the request to the present topic and queue, so that it cannot hit others that are created with their names.
-	ctx, err := binding.Observe(ctx, q.c.link, op, topic, name)
+	ctx, err := q.bind(ctx, op, s)
 	if err != nil {
-		return err
-	}
-	if err := binding.From(ctx).CheckTopic(topic, s.TopicID); err != nil {
 		return err
 	}
 	if op == protocol.OpMessageCancel {
@@ -215,8 +222,7 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 		return err
 	}
 	if n := list.Items[0].Records; n > 1 {
-		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d delayed messages share the job's ticket", n),
-			Hint: fmt.Sprintf("name it by its ID, or cancel all of them with millrace delay cancel %s", protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket})}
+		return jobwire.SharedTicketError(protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}, n)
 	}
 	_, err = q.c.CancelScheduled(ctx, topic, s.Partition, s.Ticket)
 	return err

@@ -89,6 +89,7 @@ const (
 	OpScheduleMove    Opcode = 0x63
 	OpScheduleRead    Opcode = 0x64
 
+	OpScheduleCancelJob  Opcode = 0xAD
 	OpScheduleCancelMany Opcode = 0xAE
 	OpScheduleMoveMany   Opcode = 0xAF
 

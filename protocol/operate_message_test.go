@@ -87,6 +87,8 @@ func operateVectors() []vector {
 		{"schedule-read", "the second part", request{Opcode: OpScheduleRead, Correlation: 7, Key: "orders", Message: &jobwire.DelayedRead{Index: 9, From: 60_000}}},
 		{"schedule-read-reply", "the last byte", response{Opcode: OpScheduleRead, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
 			{Index: 9, Records: 1, Size: 60_001, Lane: LaneNormal, HasValue: true, Value: "x"}}}}},
+		{"schedule-cancel-job", "in one queue", request{Opcode: OpScheduleCancelJob, Correlation: 7, Key: "orders", Message: &jobwire.DelayedJob{Partition: 1, Index: 906, Queue: "mailer"}}},
+		{"schedule-cancel-job-reply", "that queue will skip it", answer(OpScheduleCancelJob, 7, &ScheduleReply{Done: true})},
 		{"schedule-peek", "the first page", request{Opcode: OpSchedulePeek, Correlation: 7, Key: "orders", Message: &jobwire.DelayedPeek{Limit: 50}}},
 		{"schedule-peek-reply", "one message", response{Opcode: OpSchedulePeek, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
 			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},
@@ -206,6 +208,7 @@ func operateSamples() map[string]message {
 		"JobChanges":       &jobwire.Changes{Cursor: 9, List: []jobwire.Change{{Kind: jobwire.OffsetsEnded, From: 17, To: 19}}},
 		"JobStatus":        &jobwire.Status{Offset: 1, Ticket: 2, State: StateAcked, Attempts: 3, At: 5, Holder: "h", Error: "e", Result: "r", TopicID: 6},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
+		"DelayedJob":  &jobwire.DelayedJob{Partition: 1, Index: 2, IDHash: 3, Queue: "q"},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
 		"DelayedRead": &jobwire.DelayedRead{Partition: 1, Index: 2, From: 3},
 		"Bind":        &binding.Request{Opcode: OpSeek, Flags: 1, Args: "a", Scope: "b"}, "BindReply": &binding.Reply{Handle: 1, Scope: "a"},

@@ -162,6 +162,7 @@ func declaredMessages() map[string]message {
 		"JobFlows":              new(flow.List),
 		"JobBranches":           new(jobwire.Branches),
 		"JobBranchesPage":       new(jobwire.BranchesPage),
+		"DelayedJob":            new(jobwire.DelayedJob),
 		"DelayedRead":           new(jobwire.DelayedRead),
 		"JobFind":               new(jobwire.Find),
 		"JobPosition":           new(jobwire.Position),
@@ -370,6 +371,7 @@ func FuzzJobFlowsPage(f *testing.F)          { fuzzMessage(f, "JobFlowsPage") }
 func FuzzJobFlows(f *testing.F)              { fuzzMessage(f, "JobFlows") }
 func FuzzJobBranches(f *testing.F)           { fuzzMessage(f, "JobBranches") }
 func FuzzJobBranchesPage(f *testing.F)       { fuzzMessage(f, "JobBranchesPage") }
+func FuzzDelayedJob(f *testing.F)            { fuzzMessage(f, "DelayedJob") }
 func FuzzDelayedRead(f *testing.F)           { fuzzMessage(f, "DelayedRead") }
 func FuzzJobFind(f *testing.F)               { fuzzMessage(f, "JobFind") }
 func FuzzJobPosition(f *testing.F)           { fuzzMessage(f, "JobPosition") }

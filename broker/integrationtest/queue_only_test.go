@@ -131,23 +131,6 @@ func TestLettersDoNotHoldATopicThatHasItsOwnWorkers(t *testing.T) {
 	}
 }
 
-func TestADelayedJobIsNotCancelledForOtherReaders(t *testing.T) {
-	for reader, add := range map[string]func(flowSite){
-		"the queue other": func(s flowSite) { s.addQueue("other") },
-		"the group audit": func(s flowSite) { s.readAsGroup("a") },
-	} {
-		onFlowSite(t, 3, client.Prefetch(1), func(s flowSite) {
-			add(s)
-			job := s.enqueue("a", stepIn("a", "reminder", time.Minute))
-			_, err := s.queues["a"].Cancel(s.Context(), job)
-			require.ErrorIs(s, err, protocol.BadRequest)
-			require.ErrorContains(s, err, reader)
-			testenv.Sleep(2 * time.Minute)
-			require.Equal(s, []string{"reminder"}, s.values("a"))
-		})
-	}
-}
-
 func TestADelayedStepIsCancelledBesideOtherQueues(t *testing.T) {
 	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
 		s.addQueue("other")

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -40,7 +41,7 @@ type backfill struct {
 type frameMark struct {
 	base, end uint64
 	lane      protocol.Lane
-	skip      bool // it is addressed to another queue
+	skip      bool // it is addressed to another queue, or was cancelled in this one
 	steps     bool // they are steps of the queue's own flows, which a rewind does not repeat
 }
 
@@ -84,18 +85,33 @@ func (q *queueState) applyMark(m frameMark) {
 }
 
 // noteRedriven makes the queue skip a newly appended or replayed frame if the frame is addressed to another queue, as a
-// redrive to one queue is. During a backfill the mark is kept for later, so that marks are applied in the order of the
-// log.
+// redrive to one queue is.
 func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	m, _ := markFor(q.generation, f, prelude)
 	m.lane = protocol.LaneNormal // state.setPriority tells all queues at once
-	switch {
-	case !m.skip:
-	case q.backfill != nil:
+	if m.skip {
+		q.noteMark(m)
+	}
+}
+
+// noteMark applies the mark of a newly appended or replayed frame. During a backfill the mark is kept for later, so that
+// marks are applied in the order of the log.
+func (q *queueState) noteMark(m frameMark) {
+	if q.backfill != nil {
 		q.backfill.newer = append(q.backfill.newer, m)
-	default:
+	} else {
 		q.applyMark(m)
 	}
+}
+
+// appendCancelMarks appends a mark for each message of a frame that was cancelled in a queue while it was delayed.
+func appendCancelMarks(marks []frameMark, queue string, f protocol.Frame, prelude *protocol.Prelude) []frameMark {
+	for it := protocol.Records(f); it.Next(); {
+		if r := &it.Record; jobwire.IsCancelledIn(r.Headers, prelude.Ticket, queue) {
+			marks = append(marks, frameMark{base: r.Offset, end: r.Offset + 1, lane: protocol.LaneNormal, skip: true})
+		}
+	}
+	return marks
 }
 
 // extend tells the queue that the log has committed messages up to the offset end, which become jobs and are counted in
@@ -175,7 +191,7 @@ func (st *state) restartBackfills(checkpoint uint64) {
 // callers that cannot go on while the queue is empty, such as the replay of a record about its messages.
 func (st *state) completeBackfill(q *queueState) error {
 	for q.backfill != nil {
-		read, err := st.part.readMarks(q.generation, q.backfill.after, q.backfill.last)
+		read, err := st.part.readMarks(q.generation, q.spec.Name, q.backfill.after, q.backfill.last)
 		if err != nil {
 			return err
 		}
@@ -192,9 +208,9 @@ type marksRead struct {
 }
 
 // readMarks reads the next part of the log for a backfill, and returns the marks (priorities and messages to skip) for
-// the queue with that generation. It looks at the frames with indexes in (after, last], and stops after
+// the queue with that generation and name. It looks at the frames with indexes in (after, last], and stops after
 // backfillStepBytes so that partitions can take turns. It needs no lock.
-func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, error) {
+func (p *Core) readMarks(generation uint32, name string, after, last uint64) (marksRead, error) {
 	read := marksRead{last: last}
 	if after >= last {
 		return read, nil
@@ -203,7 +219,7 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 		if f.Index() > last {
 			return logread.ErrSearchEnded
 		}
-		read.marks = p.appendMarks(read.marks, generation, f)
+		read.marks = p.appendMarks(read.marks, generation, name, f)
 		read.bytes += int64(len(f))
 		if read.bytes >= p.rt.Scaled(backfillStepBytes) {
 			read.last = f.Index()
@@ -218,7 +234,7 @@ func (p *Core) readMarks(generation uint32, after, last uint64) (marksRead, erro
 }
 
 // appendMarks appends the marks that a stored frame has for the queue with that generation.
-func (p *Core) appendMarks(marks []frameMark, generation uint32, f protocol.Frame) []frameMark {
+func (p *Core) appendMarks(marks []frameMark, generation uint32, name string, f protocol.Frame) []frameMark {
 	prelude := f.Prelude()
 	if prelude.Opcode != protocol.ControlNone {
 		return marks
@@ -226,6 +242,9 @@ func (p *Core) appendMarks(marks []frameMark, generation uint32, f protocol.Fram
 	if m, matters := markFor(generation, f, &prelude); matters {
 		m.skip = m.skip && !flow.MayHaveReplaced(&prelude, p.partLog.Compacts())
 		marks = append(marks, m)
+	}
+	if jobwire.MayHaveCancelledJobs(f, &prelude) {
+		marks = appendCancelMarks(marks, name, f, &prelude)
 	}
 	return appendStepMarks(marks, generation, f, &prelude)
 }
@@ -283,10 +302,10 @@ func (p *Core) stepBackfill() (more bool, err error) {
 		return false, nil
 	}
 	b := q.backfill
-	after, last := b.after, b.last
+	name, after, last := q.spec.Name, b.after, b.last
 	st.Unlock()
 
-	read, err := p.readMarks(q.generation, after, last)
+	read, err := p.readMarks(q.generation, name, after, last)
 	if err != nil {
 		return true, err
 	}

@@ -47,7 +47,7 @@ func (o openedQueue) countLeftOut(ctx context.Context, from uint64, deadline int
 			q.state.Unlock()
 			return leftOut
 		}
-		step = &countStep{generation: q.generation, from: from, to: from}
+		step = &countStep{generation: q.generation, name: q.spec.Name, from: from, to: from}
 		if q.filter.Active() {
 			step.filter = filters.NewBacklogStep(q.forScanner(), from)
 		}
@@ -61,6 +61,7 @@ func (o openedQueue) countLeftOut(ctx context.Context, from uint64, deadline int
 // countStep finds the offsets that a replay leaves out, in one part of the log.
 type countStep struct {
 	generation uint32
+	name       string
 	filter     *filters.BacklogStep // nil = the queue has none
 	from, to   uint64               // the offsets that it has read
 	leftOut    []flow.Range         // in any order; they may overlap, and reach beyond [from, to)
@@ -107,7 +108,7 @@ func (s *countStep) read(p *Core, end uint64) (err error) {
 
 // examine leaves out what the backfill skips in a frame, and the records that compaction has removed from it.
 func (s *countStep) examine(p *Core, f protocol.Frame) {
-	for _, m := range p.appendMarks(nil, s.generation, f) {
+	for _, m := range p.appendMarks(nil, s.generation, s.name, f) {
 		if m.skip || m.steps {
 			s.leaveOut(m.base, m.end)
 		}

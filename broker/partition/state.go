@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -272,6 +273,13 @@ func (st *state) applyMarks(f protocol.Frame) {
 		// A delayed message has fired. Let a lookup by its ticket find this frame, and tell those who watch it.
 		st.tickets.Add(p.Ticket, p.Ticket, logindex.Range{First: f.Index(), Last: f.Index()})
 		st.noteTicket(p.Ticket)
+	}
+	if jobwire.MayHaveCancelledJobs(f, &p) {
+		for _, q := range st.queues {
+			for _, m := range appendCancelMarks(nil, q.spec.Name, f, &p) {
+				q.noteMark(m)
+			}
+		}
 	}
 	lane := p.EffectiveLane()
 	if lane != protocol.LaneNormal {

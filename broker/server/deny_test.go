@@ -197,7 +197,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(needsAnAllowedRequest, protocol.OpSettle, protocol.OpGroupHeartbeat, protocol.OpGroupReleased)
 		classify(needsAnAllowedRequest, protocol.OpGroupFailing)
 		classify(byKey, protocol.OpGroupDeadLetter, protocol.OpGroupResume)
-		classify(byKey, protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany)
+		classify(byKey, protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany, protocol.OpScheduleCancelJob)
 
 		for _, spec := range protocol.Opcodes {
 			if spec.Since == 0 {

@@ -282,7 +282,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	switch e.Opcode {
 	// "No longer waiting" is answered from local state, so confirm the leadership.
 	case protocol.OpScheduleCancel, protocol.OpScheduleMove, protocol.OpScheduleFireNow,
-		protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany:
+		protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany, protocol.OpScheduleCancelJob:
 		if forward.Concurrently(led, confirm) != nil {
 			return result, &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition's leader changed during the request"}
 		}

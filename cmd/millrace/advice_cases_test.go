@@ -404,13 +404,6 @@ var letterAdvice = []adviceCase{
 		u.run("queues set archive q --match type=a,b", "dlq redrive t --into archive --yes")
 		u.receives("archive", "q", "b")
 	}},
-	{"cancel it for all readers of the topic", func(u *user) {
-		u.run("queues create t q", "queues create t other", "produce t job --delay 1m")
-		u.try("jobs cancel q " + regexp.MustCompile(`t/0#\d+`).FindString(u.run("delay ls t")))
-		u.follows("delay cancel")
-		testenv.Sleep(2 * time.Minute)
-		u.receives("t", "other")
-	}},
 	{"resume it first", func(u *user) {
 		u.run("produce t job", "queues create t q")
 		u.kills("t", "q", 1)

@@ -46,6 +46,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpTopicTrim:          {Ends: true},
 	protocol.OpScheduleCancel:     {}, // a topic never reuses a ticket
 	protocol.OpScheduleCancelMany: {},
+	protocol.OpScheduleCancelJob:  {},
 	protocol.OpSchemaDelete:       {Version: Schema},
 	protocol.OpCronDelete:         {Version: Schedule},
 	protocol.OpSubscriptionCreate: {Version: Queue},

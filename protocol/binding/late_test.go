@@ -85,12 +85,12 @@ func (s *scene) publish(n uint32) {
 }
 
 type state struct {
-	Settings, QueueSettings  string
-	Stored, Ready, Committed uint64
-	CommittedWithoutEpoch    uint64
-	Delayed                  int
-	Compactions              uint32
-	Cron, Schema             bool
+	Settings, QueueSettings   string
+	Stored, Ready, Committed  uint64
+	CommittedWithoutEpoch     uint64
+	Delayed, CancelledInQueue int
+	Compactions               uint32
+	Cron, Schema              bool
 }
 
 func (s *scene) state() (now state) {
@@ -108,8 +108,12 @@ func (s *scene) state() (now state) {
 	if q, err := c.DescribeSubscription(ctx, "t", "q"); err == nil {
 		now.Ready, now.QueueSettings = q.Counts.Ready, fmt.Sprint(q.Spec)
 	}
-	for range c.Scheduled(ctx, "t", 0, client.ScheduleFilter{}) {
+	for delayed := range c.Scheduled(ctx, "t", 0, client.ScheduleFilter{}) {
 		now.Delayed++
+		status, _ := must(c.Queue("t", "q")).Status(ctx, client.JobWithTicket(0, delayed.Index)) // the queue may not exist
+		if status.State == protocol.StateCancelled {
+			now.CancelledInQueue++
+		}
 	}
 	now.Committed = must(c.Committed(ctx, "g", "t", 0))[0].Committed
 	now.CommittedWithoutEpoch = must(c.Committed(ctx, "free", "t", 0))[0].Committed
@@ -200,6 +204,9 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpScheduleCancelMany: {func(s *scene, c *client.Client, op protocol.Opcode) error {
 		return ask("t", &protocol.ScheduleTickets{Indexes: []uint64{s.ticket}})(s, c, op)
 	}, func(s *state) { s.Delayed = 1 }},
+	protocol.OpScheduleCancelJob: {func(s *scene, c *client.Client, op protocol.Opcode) error {
+		return ask("t", &jobwire.DelayedJob{Index: s.ticket, Queue: "q"})(s, c, op)
+	}, func(s *state) { s.CancelledInQueue = 1 }},
 	protocol.OpSchemaDelete: {ask("t", nil), func(s *state) { s.Schema = false }},
 	protocol.OpCronDelete:   {ask("t", &cronwire.Delete{Name: "c"}), func(s *state) { s.Cron = false }},
 	protocol.OpSubscriptionCreate: {func(s *scene, c *client.Client, _ protocol.Opcode) error {

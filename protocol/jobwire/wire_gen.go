@@ -92,6 +92,32 @@ func (m *BranchesPage) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
+func (m *DelayedJob) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *DelayedJob) Decode(src []byte) error {
+	r := protocol.FieldsOf(src)
+	m.decode(&r)
+	return r.Done("SCHEDULE_CANCEL_JOB")
+}
+
+func (m *DelayedJob) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = binary.BigEndian.AppendUint64(dst, m.Index)
+	dst = binary.BigEndian.AppendUint64(dst, m.IDHash)
+	dst = protocol.AppendStr(dst, m.Queue)
+	return dst
+}
+
+func (m *DelayedJob) decode(r *protocol.Fields) {
+	*m = DelayedJob{}
+	m.Partition = r.U32()
+	m.Index = r.U64()
+	m.IDHash = r.U64()
+	m.Queue = r.Str()
+}
+
+// AppendTo appends the message to dst.
 func (m *DelayedRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.

@@ -24,7 +24,7 @@ var fixedOrder = strings.Fields(`
 	JobPosition JobParts JobPartsPage JobFlows JobFlowsPage JobResultRead JobResultPage JobWatch JobChanges
 	MessageSelection MessageReport SubscriptionPurge LabelChange RecordTimes RecordTimesPage Preflight PreflightReply
 	Bind BindReply LabelsReply SubscriptionName Backlog QueueCounts SubscriptionInfo SubscriptionList
-	SubscriptionListReply ScheduleTicket ScheduleReply ScheduleTickets ScheduleTicketsReply
+	SubscriptionListReply ScheduleTicket ScheduleReply ScheduleTickets ScheduleTicketsReply DelayedJob
 	ScheduleList ScheduleListReply DelayedPeek DelayedRead
 	DelayedPage Trace TraceReply LeaseRecord SettleRecord SubscriptionRecord ProducerInit ProducerInitReply
 	ProducerClose ProducerRecord CancelRecord FilterRecord TrimRecord CronSpec CronInfo CronPutReply CronList

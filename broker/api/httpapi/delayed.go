@@ -1,12 +1,15 @@
 package httpapi
 
 import (
+	"errors"
 	"fmt"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 type listDelayedInput struct {
@@ -87,6 +90,7 @@ func listDelayed(a admin, in *listDelayedInput) (out delayedList, err error) {
 
 type peekDelayedInput struct {
 	topicPath
+	Queue string `query:"queue" doc:"Leave out the steps of other queues, and the jobs that were cancelled in this one. That needs the right to read the topic."`
 	headerChoice
 	partitionChoice
 	page
@@ -133,12 +137,18 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 			return out, err
 		}
 	}
+	var queue *client.Queue
+	if in.Queue != "" && a.mayRead(in.Topic) {
+		if queue, err = a.Queue(in.Topic, in.Queue); err != nil {
+			return out, err
+		}
+	}
 	budget, examined := a.searchBudget(), false
 	for d, err := range jobs.ByDue(a.ctx, a.Client, in.Topic, partitions, last) {
 		if err != nil {
 			return out, err
 		}
-		searchedEnough := pattern != nil && examined && budget.Spent()
+		searchedEnough := (pattern != nil || queue != nil) && examined && budget.Spent()
 		if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) || searchedEnough {
 			out.Next = fmt.Sprintf(cursor, last.Due, last.Partition, last.Ticket)
 			break
@@ -152,6 +162,15 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 		if !pattern.Selects(r.Headers) && !mayHideMatch {
 			continue
 		}
+		if queue != nil {
+			gets, err := a.getsDelayed(queue, &d)
+			if err != nil {
+				return out, err
+			}
+			if !gets {
+				continue
+			}
+		}
 		if d.Records > 0 && a.mayRead(in.Topic) {
 			if m.content, err = a.holdContent(&r); err != nil {
 				return out, err
@@ -160,6 +179,21 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 		out.Messages, size = append(out.Messages, m), size+m.content.size()
 	}
 	return out, nil
+}
+
+// getsDelayed reports whether a queue will get a delayed message. It asks only if the headers leave a doubt.
+func (a admin) getsDelayed(queue *client.Queue, d *jobs.Delayed) (bool, error) {
+	headers := d.Record().Headers
+	_, cancelledSomewhere := headers.Get(jobwire.HeaderCancelledIn)
+	lacksHeaders := d.Truncated && len(headers) == 0
+	if !cancelledSomewhere && !flow.IsStep(headers) && !lacksHeaders {
+		return true, nil
+	}
+	status, err := queue.Status(a.ctx, client.JobWithTicket(d.Partition, d.Index))
+	if errors.Is(err, protocol.UnknownJob) {
+		return false, nil
+	}
+	return status.State != protocol.StateCancelled, err
 }
 
 type ticketPath struct {

@@ -15,7 +15,7 @@ func jobRoutes() []*route {
 			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
 		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
 			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
-				"A worker's next extension fails with LEASE_LOST. A delayed job also needs the rights write and describe, and is refused if the topic has another queue or a group; cancelDelayed cancels it for all. Like getJob, it needs the right read.", cancelJob),
+				"A worker's next extension fails with LEASE_LOST. A delayed job also needs the rights write and describe. Other queues and groups still get it; cancelDelayed cancels it for all. Like getJob, it needs the right read.", cancelJob),
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/parts", "listParts", onTopic(protocol.OpJobParts),
 			"List the parts of a batch, with their states and results\nName its callback as for getJob, or the job that returned it. A page ends after about 4 MiB of results.", withSession(listParts)),
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/flow", "getFlow", onTopic(protocol.OpJobLookup),

@@ -11,6 +11,10 @@ import (
 // once every node has its level, so that an upgrade can be rolled out node by node, held, and rolled back.
 type Level = releases.Level
 
+// LevelDelayedCancels lets one queue cancel a delayed job that others still get. Release 0.10.0 would run it in that
+// queue too.
+const LevelDelayedCancels Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

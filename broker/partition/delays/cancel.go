@@ -111,16 +111,23 @@ func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, e
 		st.Unlock()
 		return s.Cancel(ctx, ticket)
 	}
-	if err == nil {
-		t.Size = uint32(len(record))
-		t.Carried, err = st.AppendReplacement(ticket, record)
-	}
 	if err != nil {
 		st.Unlock()
 		return false, err
 	}
+	return s.replaceAndUnlock(ctx, st, t, record, id)
+}
+
+// replaceAndUnlock gives a waiting ticket a new SCHEDULE record, in which the message with that ID is cancelled, and
+// waits for the commit. The ID may be empty.
+func (s *Service) replaceAndUnlock(ctx context.Context, st Locked, t schedule.Ticket, record, id []byte) (done bool, err error) {
+	t.Size = uint32(len(record))
+	if t.Carried, err = st.AppendReplacement(t.Index, record); err != nil {
+		st.Unlock()
+		return false, err
+	}
 	st.Delays().Add(t)
-	marked, err := st.AppendIDMark(id, ticket)
+	marked, err := st.AppendIDMark(id, t.Index)
 	st.Unlock()
 	if err != nil {
 		return true, err
@@ -156,10 +163,15 @@ func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) (record, cance
 	case rest.Len() == 0:
 		return nil, cancelledID, nil
 	}
-	record, err = protocol.AppendSchedule(nil, protocol.AppendLike(nil, rest.Seal(), f))
-	if err != nil {
-		return nil, nil, err
-	}
-	record, err = protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
+	record, err = replacement(t, protocol.AppendLike(nil, rest.Seal(), f))
 	return record, cancelledID, err
+}
+
+// replacement returns the SCHEDULE record that gives a ticket other messages.
+func replacement(t schedule.Ticket, messages protocol.Frame) ([]byte, error) {
+	record, err := protocol.AppendSchedule(nil, messages)
+	if err != nil {
+		return nil, err
+	}
+	return protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
 }

@@ -5,30 +5,64 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
+	"github.com/millrace-mq/millrace/storage"
 )
 
-// checkStillDelayed checks that the job, which was named by its ID, is still in the waiting batch t. A single message
-// can be cancelled out of a delayed batch, and the status then becomes cancelled. An ID that the batch never had is an
-// error. No read is needed if the batch was never rewritten and the table of IDs confirms the ticket.
+// checkStillDelayed corrects the status of a job whose ticket is waiting. The ticket may hold a step of another queue.
+// The job may also have been cancelled in this queue, or without the other messages of its ticket.
 func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
-	if j.id == "" || t.Carried == 0 && j.remembersTicket() {
+	if isUnchanged := j.id != "" && t.Carried == 0 && j.remembersTicket(); isUnchanged {
 		return nil
 	}
 	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
-	// A read error is ignored here. Damage is reported when the batch is due.
 	f, err := logread.Scheduled(frames, t)
-	// A step has no ID, but a client may still send that of the first job of its flow.
-	absent := err == nil && !txn.Unnumbered(f) && !holdsID(f, j.id)
-	if !absent {
+	if err != nil { // damage is reported when the batch is due
 		return nil
 	}
-	if !j.wasInBatch() {
+	prelude := f.Prelude()
+	if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation {
+		return j.finder.unknown("has ticket %d only for another queue, whose flow it belongs to", j.Ticket)
+	}
+	id := j.id
+	if txn.Unnumbered(f) { // a step has no ID, but a client may still send that of the first job of its flow
+		id = ""
+	}
+	absent := id != "" && !holdsID(f, id)
+	if absent && !j.wasInBatch() {
 		return j.finder.unknown("has no message with the ID %q under ticket %d", j.id, j.Ticket)
 	}
-	j.State, j.At, j.decided = protocol.StateCancelled, 0, t.Carried
+	if absent || t.Carried != 0 && j.isCancelledHere(f, id) {
+		j.State, j.At, j.decided = protocol.StateCancelled, 0, t.Carried
+	}
 	return nil
+}
+
+// isCancelledHere reports whether the message with an ID in the delayed batch f, or its only message if the ID is empty,
+// was cancelled in the job's queue.
+func (j *jobSearch) isCancelledHere(f protocol.Frame, id string) bool {
+	if id == "" && f.Header().RecordCount() > 1 {
+		return false
+	}
+	for records := protocol.Records(f); records.Next(); {
+		headers := records.Record.Headers
+		if own, _ := headers.Get(protocol.IDHeader); id == "" || string(own) == id {
+			return jobwire.IsCancelledIn(headers, j.Ticket, j.queue.Name())
+		}
+	}
+	return false
+}
+
+// wasCancelledWhileDelayed is isCancelledHere for the job at j.Offset, whose frame has that prelude.
+func (j *jobSearch) wasCancelledWhileDelayed(frames *storage.FrameReader, prelude *protocol.Prelude) bool {
+	if prelude.Flags&protocol.FlagTicket == 0 {
+		return false
+	}
+	r, _, err := logread.Record(frames, j.Offset)
+	return err == nil && jobwire.IsCancelledIn(r.Headers, prelude.Ticket, j.queue.Name())
 }
 
 // wasInBatch reports whether the delayed batch with the job's ticket had the job's ID when it was published. For an ID

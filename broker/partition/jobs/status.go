@@ -146,6 +146,7 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 		err = j.resolveID(q)
 	}
 	ticket, waiting, ranges := q.Ticket(j.Ticket)
+	j.generation = q.Source.Generation
 	q.Unlock()
 	switch {
 	case err != nil || j.Ticket == 0:
@@ -256,6 +257,10 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		forOther := addressed && to != j.generation && !flow.MayHaveReplaced(&prelude, j.log.Compacts())
 		if forOther && isIntact(frames, j.Offset) {
 			return j.finder.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
+		}
+		if j.wasCancelledWhileDelayed(frames, &prelude) {
+			j.State = protocol.StateCancelled
+			return nil
 		}
 	}
 	if j.past.possible { // a rewind may have run the job several times, and only the last run counts

@@ -161,7 +161,7 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case r.Opcode == protocol.OpGroupDelete, r.Opcode == protocol.OpOffsetDelete:
 		var m protocol.GroupDeleted
 		return decode(&m) && m.Partitions == 0
-	case r.Opcode == protocol.OpScheduleCancel:
+	case r.Opcode == protocol.OpScheduleCancel, r.Opcode == protocol.OpScheduleCancelJob:
 		var m protocol.ScheduleReply
 		return decode(&m) && !m.Done
 	case r.Opcode == protocol.OpScheduleCancelMany:

@@ -56,6 +56,18 @@ func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply
 	return &protocol.ScheduleReply{Done: done}, nil
 }
 
+var _ = serve(protocol.OpScheduleCancelJob, func(c *call, m *jobwire.DelayedJob) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	done, err := p.CancelDelayedJob(c.ctx, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &protocol.ScheduleReply{Done: done}, nil
+})
+
 // scheduleMove serves SCHEDULE_MOVE, and SCHEDULE_FIRE_NOW as a move to time zero.
 func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {
 	p, err := c.ticketPartition(m)
