@@ -97,7 +97,7 @@ func TestADeadStepKeepsItsLetterThroughALongReplay(t *testing.T) {
 		s.publishPadded(20, 30_000) // so that the backfill runs in the background
 		s.sendEvents("parent")
 		s.handle(q, 1, func(d *client.Delivery) error {
-			return d.Batch(s.Context(), []client.Message{event("poison part"), event("part")}, event("callback"))
+			return d.Batch(s.Context(), []client.Message{event("poison part"), event("part")}, event("callback").AllowingFailedParts())
 		})
 		s.rejectPoison(q, 2)
 		s.rewind(protocol.Start)
