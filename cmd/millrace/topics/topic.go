@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/api/jobs"
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -315,6 +316,7 @@ var Rm = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Remove a topic with all of its messages",
 	Help: "Asks for the topic's name on standard input, unless --yes is given. With --dry-run it says what would be removed. " +
+		"The topic's dead letters stay, and the command counts them. " +
 		"It refuses while the topic holds messages of transactions that have not reached other topics, or while a partition that may hold some is not served.",
 	Prepare: `millrace produce orders hi -q`,
 	Examples: "millrace topics rm orders --dry-run # show what would be removed\n" +
@@ -355,6 +357,9 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	removed.DryRun = dry
 	for _, n := range removed.Unavailable {
 		verb.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
+	}
+	if left := jobs.LettersLeftByTopic(ctx, cl, name); left != "" {
+		c.Notice("%s", left)
 	}
 	if !dry && !yes {
 		recount := func() (verb.Preview, error) {
