@@ -25,7 +25,7 @@ var rewindCommand = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Deliver a queue's earlier messages again",
 	Help: "# What is replayed\n" +
-		"The queue takes its messages from POSITION on again, through its present filter, even those that were acked, dead, cancelled or purged. " +
+		"The queue takes its messages from POSITION on again, through its present filter, even those that were acked, dead or purged. Cancelled jobs stay cancelled. " +
 		"POSITION is start, 45678 (an offset), -100 (the last 100), -15m (that long ago) or a time such as 2026-11-30T10:00Z, " +
 		"resolved in each partition (millrace help positions).\n" +
 		"# Workers and publishers\n" +
@@ -95,7 +95,7 @@ func rewind(ctx context.Context, c *cli.Call, cl *client.Client, r client.Rewind
 	bound, bindErr := verb.BindToPrompt(ctx, cl, agree.Dry, protocol.OpSubscriptionRewind, r.Topic, r.Queue)
 	preview := func() (_ verb.Preview, err error) {
 		result, err = manage.Rewind(bound, cl, r)
-		text := describeRewind("This replays", r, result) + "\nTheir handlers run again, even if the jobs were cancelled or purged."
+		text := describeRewind("This replays", r, result) + "\nTheir handlers run again, even if the jobs were purged. Cancelled jobs do not run."
 		return verb.Preview{Text: text, Messages: result.Total}, err
 	}
 	shown, err := preview()

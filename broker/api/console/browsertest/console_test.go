@@ -234,8 +234,8 @@ func queue(t *testing.T, b *browser, server *broker) {
 	b.see(".tiles", "Ready44")
 	b.see("h2", "5 waiting")
 	b.click("td button", "Cancel")
-	b.click("dialog button", "Cancel the message")
-	b.see("h2", "4 waiting")
+	b.click("dialog button", "Cancel the job")
+	b.see("#notices", "The message was cancelled in")
 	b.click("td a", "")
 	b.see(".timeline li", "Scheduled")
 

@@ -3,6 +3,7 @@ package browsertest
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -100,4 +101,43 @@ func TestTheSchemaEditorKeepsItsTextAfterACheck(t *testing.T) {
 	b.click("dialog button", "Back")
 	require.JSONEq(t, `["{\"type\": \"number\"}", "warn"]`,
 		string(b.until(`find('textarea', '') && [find('textarea', '').value, find('select', '').value]`)))
+}
+
+func TestADelayedJobIsCancelledOnlyInItsQueue(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
+	for _, name := range []string{"mailer", "audit"} {
+		_, err := server.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: name, From: protocol.Start}, false)
+		require.NoError(t, err)
+	}
+	publishEmpty(t, server.Client, 1)
+	work(t, server.Client, "t", "mailer", 1, func(d *client.Delivery) error {
+		return d.Then(t.Context(), client.Message{Value: []byte("follow-up"), Delay: time.Hour})
+	})
+	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("reminder"), Delay: 2 * time.Hour})
+	b := startBrowser(t, server.url())
+
+	b.open("/topics/t/queues/audit/delayed")
+	b.see("td", "reminder")
+	b.seeNo("td", "follow-up")
+	b.click("td button", "Cancel")
+	b.see("dialog dd", "reminder")
+	b.click("dialog button", "Cancel the job")
+	b.see("#notices", "cancelled in audit")
+	b.see("main", "No message is waiting")
+
+	b.open("/topics/t/queues/mailer/flows")
+	b.click("td a", "t/0#")
+	b.click("main button", "Cancel job")
+	b.click("dialog button", "Cancel job")
+	b.see("#notices", "The job is cancelled")
+	b.open("/topics/t/queues/mailer/delayed")
+	b.see("td", "reminder")
+	b.seeNo("td", "follow-up")
+
+	b.open("/topics/t/delayed")
+	b.click("tr:last-child td button", "Cancel for all")
+	b.see("dialog p", "to any of the topic's queues")
+	b.click("dialog button", "Cancel the message")
+	b.seeNo("td", "reminder")
 }

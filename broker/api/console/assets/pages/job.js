@@ -41,7 +41,6 @@ export function statusCard(view, job, ...extras) {
 function cancelEffect(job) {
   if (job.continued) return 'The current step ends, or the unfinished parts of its batch and the callback. So do all other successors. Running handlers are told to stop.';
   if (job.state === 'dead') return 'A redrive skips its dead letter from now on. Other parts of a batch and its callback still run.';
-  if (job.offset === undefined) return 'The job is delayed, so it can be cancelled here only if the topic has no other queue or group.';
   return 'The job ends in this queue. A running handler is told to stop.';
 }
 

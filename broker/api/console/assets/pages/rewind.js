@@ -10,7 +10,7 @@ const columns = [['Partition', p => p.partition], ['From offset', p => count(p.f
 function rewindNotes(plan) {
   const filter = plan.match ? `, through the filter ${plan.match}` : '';
   return [plan.time && note(understoodTime(plan.time)),
-    note(`This replays at most ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were cancelled or purged.`, 'warn'),
+    note(`This replays at most ${plural(plan.messages, 'finished message')}${filter}. Their handlers run again, even if the jobs were purged. Cancelled jobs do not run.`, 'warn'),
     plan.waiting > 0 && note(`It also restarts ${plural(plan.waiting, 'waiting job')} at once, with all attempts.`, 'warn'),
     plan.partitions.some(p => p.truncated) && note('Earlier messages have been removed, and cannot be replayed.', 'warn'),
     plan.running > 0 && note(`The queue has ${plural(plan.running, 'running job')}. A partition starts no other job until its running ones have ended, and replays those too.`, 'warn'),
