@@ -56,7 +56,7 @@ func albumWorker(t *testing.T, c *client.Client, progress <-chan string) {
 		case strconv.Itoa(chainSteps):
 			parts := slices.Repeat([]client.Message{typed("resize", "part")}, client.MaxParts)
 			parts[1], parts[9000] = typed("resize", "slow"), typed("resize", "bad")
-			return d.Batch(ctx, parts, typed(hostileText, "bind"))
+			return d.Batch(ctx, parts, typed(hostileText, "bind").AllowingFailedParts())
 		default:
 			step, err := strconv.Atoi(value)
 			if err != nil {

@@ -63,6 +63,7 @@ func TestAnActionThatHasOutgrownItsDialogAsksAgain(t *testing.T) {
 
 	b.open("/topics/t")
 	b.click(".heading button", "Delete")
+	b.see("dialog p", "dead letters, those stay")
 	b.enter("name", "t")
 	publishEmpty(t, server.Client, 1)
 	confirmTwice("Delete", "at most 6 messages")

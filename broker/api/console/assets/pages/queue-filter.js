@@ -12,7 +12,7 @@ async function changeFilter(view, target, match) {
     title: 'Edit the filter', confirm: 'Save',
     body: [
       field('Filter', 'match', { value: match, placeholder: 'type=order.refunded,payment.*', help }),
-      note('The filter also applies to the jobs that are waiting. Only a rewind brings back a filtered message, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
+      note('Waiting jobs that do not match become dead letters. Only a rewind brings back a later message that the filter keeps out, even if you change the filter back. A worker that starts with a different filter is refused.', 'warn'),
     ],
     submit: async form => {
       const filter = form.match || noFilter;

@@ -89,7 +89,8 @@ async function trimTopic(view, name) {
 function deletionNotes(topic) {
   const uncounted = topic.partitions.filter(unreadable).length;
   return [note(`This deletes ${atMost(topic.messages > 0, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length - uncounted, 'partition')}, with the topic's archive, delayed messages, queues and group offsets.`, 'warn'),
-    uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn')];
+    uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn'),
+    note('If its jobs or groups have dead letters, those stay until you drop them under Dead letters.')];
 }
 
 async function deleteTopic(view, name) {
