@@ -1,6 +1,7 @@
 package integrationtest
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -106,5 +108,19 @@ func TestAHeldUpgradeRefusesToCancelADelayedJobInOneQueue(t *testing.T) {
 		_, err := mailer.Cancel(s.Context(), job)
 		require.ErrorIs(s, err, protocol.Unsupported)
 		requireState(s.T, mailer, job, protocol.StateDelayed)
+	})
+}
+
+func TestAPublisherCannotMarkItsMessageAsCancelled(t *testing.T) {
+	onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+		m := client.Message{Topic: "a", Value: []byte("copy"), DeliverAt: time.Now().Add(time.Minute)}
+		m.SetHeader(jobwire.HeaderCancelledIn, fmt.Appendf(nil, "%d q", m.DeliverAt.UnixNano()))
+		_, err := s.producer.Send(s.Context(), m)
+		require.ErrorContains(s, err, "is reserved")
+
+		m.DeliverAt = m.DeliverAt.Add(time.Second) // as when a handler passes on the headers of its job
+		s.enqueue("a", m)
+		testenv.Sleep(2 * time.Minute)
+		require.Equal(s, []string{"copy"}, s.drain("a"))
 	})
 }

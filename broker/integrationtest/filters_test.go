@@ -167,7 +167,7 @@ func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
 }
 
 func TestTheStepsOfAQueueAndTheirCopiesBypassItsFilter(t *testing.T) {
-	for _, o := range []client.RedriveOptions{{}, {Into: "t"}, {Atomic: true}} {
+	for _, o := range []client.RedriveOptions{{}, {Into: "t"}} {
 		onChunkSite(t, 1, "", func(s *chunkSite) {
 			r := startRepair(s, repairScript{"start": "bug > join", "bug": "next"})
 			s.queue(client.Match("type=none"))

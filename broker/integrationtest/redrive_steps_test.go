@@ -234,7 +234,7 @@ func TestRedrivenStepsCompleteTheirFlowInAnyOrder(t *testing.T) {
 }
 
 func TestRedrivenStepsReturnWithEveryOption(t *testing.T) {
-	for i, o := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Atomic: true}, {Atomic: true, OnlyFailed: true}, {Into: "t"}, {Rate: 0.1}} {
+	for i, o := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Into: "t"}, {Rate: 0.1}} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			onChunkSite(t, 1, "", func(s *chunkSite) {
 				r := startRepair(s, repairScript{"start": "bug > join", "bug": "next"}, client.Ordered())

@@ -107,7 +107,7 @@ func (q *queueState) noteMark(m frameMark) {
 // appendCancelMarks appends a mark for each message of a frame that was cancelled in a queue while it was delayed.
 func appendCancelMarks(marks []frameMark, queue string, f protocol.Frame, prelude *protocol.Prelude) []frameMark {
 	for it := protocol.Records(f); it.Next(); {
-		if r := &it.Record; jobwire.IsCancelledIn(r.Headers, prelude.Ticket, queue) {
+		if r := &it.Record; jobwire.IsCancelledIn(prelude, r.Headers, queue) {
 			marks = append(marks, frameMark{base: r.Offset, end: r.Offset + 1, lane: protocol.LaneNormal, skip: true})
 		}
 	}

@@ -106,7 +106,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpQueueContent:         {key: "t", args: &settingrules.QueueContentQuery{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpLossPreview:          {key: "t", args: &settingrules.LossQuery{}},
 		protocol.OpQueueOutcomes:        {key: "t", args: &settingrules.OutcomesQuery{}},
-		protocol.OpScheduleCancelJob:    {key: "t", args: &jobwire.DelayedJob{Index: 1, Queue: "g"}},
+		protocol.OpScheduleCancelJob:    {key: "t", args: &jobwire.DelayedJob{Index: 1, Queue: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpScheduleCancelMany:   {key: "t", args: &protocol.ScheduleTickets{Indexes: []uint64{1}}},
 		protocol.OpScheduleMoveMany:     {key: "t", args: &protocol.ScheduleTickets{Due: 1, Indexes: []uint64{1}}},
 		protocol.OpRecordTimes:          {key: "t", args: &kafkawire.RecordTimesRequest{}},

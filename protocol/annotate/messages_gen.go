@@ -733,9 +733,9 @@ var Messages = []MessageSpec{
 	}},
 	{"DelayedJob", "names a delayed message of the topic in the key, and the queue in which SCHEDULE_CANCEL_JOB cancels it. The topic's other queues and readers still get the message", []MessageField{
 		{"partition", "u32", "", "", nil},
+		{"queue", "str", "", "", nil},
 		{"index", "u64", "", "the ticket", nil},
 		{"iDHash", "u64", "", "the XXH64 of the message's ID; 0 = the ticket's only message", nil},
-		{"queue", "str", "", "", nil},
 	}},
 	{"ScheduleList", "requests the scheduled batches of a partition of the topic in the key, in ticket order", []MessageField{
 		{"partition", "u32", "", "", nil},

@@ -103,18 +103,18 @@ func (m *DelayedJob) Decode(src []byte) error {
 
 func (m *DelayedJob) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = protocol.AppendStr(dst, m.Queue)
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
 	dst = binary.BigEndian.AppendUint64(dst, m.IDHash)
-	dst = protocol.AppendStr(dst, m.Queue)
 	return dst
 }
 
 func (m *DelayedJob) decode(r *protocol.Fields) {
 	*m = DelayedJob{}
 	m.Partition = r.U32()
+	m.Queue = r.Str()
 	m.Index = r.U64()
 	m.IDHash = r.U64()
-	m.Queue = r.Str()
 }
 
 // AppendTo appends the message to dst.

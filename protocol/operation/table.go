@@ -136,7 +136,7 @@ var Table = []Row{
 	{0xA6, "TXN_FORCE", Service, 0, Delete, None, Transaction, Custom, Changes, Local, Always, 0, "key transactional ID, TxnForce", ""},
 	{0xA7, "PRODUCER_LIST", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, ProducerList", "ProducerListing"},
 	{0xA8, "BACKLOG_FILTER", Service, 0b01, Read, None, Topic, DeleteGroup, Destroys, EachPartition, Never, 0, "key topic, SubscriptionPurge", "CleanupReply with partition, status and the jobs that were filtered, when it is durable"},
-	{0xAD, "SCHEDULE_CANCEL_JOB", Service, 0, Write, None, Topic, NoName, Destroys, OnePartition, Never, 10, "key topic, DelayedJob", "ScheduleReply"},
+	{0xAD, "SCHEDULE_CANCEL_JOB", Service, 0, Read, None, Topic, DeleteGroup, Destroys, OnePartition, Never, 10, "key topic, DelayedJob", "ScheduleReply"},
 	{0xAE, "SCHEDULE_CANCEL_MANY", Service, 0, Write, None, Topic, NoName, Destroys, OnePartition, Never, 0, "key topic, ScheduleTickets", "ScheduleTicketsReply"},
 	{0xAF, "SCHEDULE_MOVE_MANY", Service, 0, Write, None, Topic, NoName, Unaudited, OnePartition, Never, 0, "key topic, ScheduleTickets", "ScheduleTicketsReply"},
 	{0xBA, "RULE_CHANGE", Service, 0, Admin, None, Cluster, NoName, Changes, Local, Always, 0, "RuleChange", ""},

@@ -67,11 +67,11 @@ func (s *Service) recordCancelledIn(t schedule.Ticket, f protocol.Frame, m *jobw
 		headers := r.Headers
 		id, hasID := headers.Get(protocol.IDHeader)
 		if isJob := m.IDHash == 0 || hasID && jobwire.HashID(id) == m.IDHash; isJob {
-			if jobwire.IsCancelledIn(headers, t.Index, m.Queue) {
+			if jobwire.IsCancelledIn(&marked.Prelude, headers, m.Queue) {
 				return nil, nil, nil
 			}
 			found, jobID = true, bytes.Clone(id)
-			headers, err = slices.Clone(headers).Append(jobwire.HeaderCancelledIn, jobwire.CancelledInValue(t.Index, m.Queue))
+			headers, err = slices.Clone(headers).Append(jobwire.HeaderCancelledIn, jobwire.CancelledInValue(&marked.Prelude, m.Queue))
 			if err != nil {
 				return nil, nil, err
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
 	"github.com/millrace-mq/millrace/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -180,7 +181,7 @@ func (d *Queue) Schedule(to *appender.Appender, runs []storage.Entry, sync bool)
 	})
 }
 
-// Check refuses frames without a due time or with one beyond protocol.MaxDelay.
+// Check refuses frames without a due time or with one beyond protocol.MaxDelay, and those that claim to be cancelled.
 func Check(run protocol.Run, now int64) error {
 	last := uint64(now) + uint64(protocol.MaxDelay)
 	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
@@ -190,6 +191,6 @@ func Check(run protocol.Run, now int64) error {
 		case pre.DeliverAt > last:
 			return &protocol.Error{Code: protocol.TooLarge, Detail: "delay of a message: deliverAt in ns since 1970", Actual: pre.DeliverAt, Limit: last, Setting: "delay"}
 		}
-		return nil
+		return jobwire.CheckNotCancelled(f)
 	})
 }

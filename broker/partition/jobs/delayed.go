@@ -50,7 +50,7 @@ func (j *jobSearch) isCancelledHere(f protocol.Frame, id string) bool {
 	for records := protocol.Records(f); records.Next(); {
 		headers := records.Record.Headers
 		if own, _ := headers.Get(protocol.IDHeader); id == "" || string(own) == id {
-			return jobwire.IsCancelledIn(headers, j.Ticket, j.queue.Name())
+			return jobwire.IsCancelledIn(new(f.Prelude()), headers, j.queue.Name())
 		}
 	}
 	return false
@@ -58,11 +58,11 @@ func (j *jobSearch) isCancelledHere(f protocol.Frame, id string) bool {
 
 // wasCancelledWhileDelayed is isCancelledHere for the job at j.Offset, whose frame has that prelude.
 func (j *jobSearch) wasCancelledWhileDelayed(frames *storage.FrameReader, prelude *protocol.Prelude) bool {
-	if prelude.Flags&protocol.FlagTicket == 0 {
+	if prelude.Flags&protocol.FlagDeliverAt == 0 {
 		return false
 	}
 	r, _, err := logread.Record(frames, j.Offset)
-	return err == nil && jobwire.IsCancelledIn(r.Headers, prelude.Ticket, j.queue.Name())
+	return err == nil && jobwire.IsCancelledIn(prelude, r.Headers, j.queue.Name())
 }
 
 // wasInBatch reports whether the delayed batch with the job's ticket had the job's ID when it was published. For an ID

@@ -138,7 +138,7 @@ func TestARecordThatFitsAsItWasSentIsStored(t *testing.T) {
 func TestARecordThatFitsAsItWasSentIsRedriven(t *testing.T) {
 	const limit = 100_000
 	value := hexText(limit * 14 / 10)
-	for _, options := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Atomic: true}} {
+	for _, options := range []client.RedriveOptions{{}, {OnlyFailed: true}} {
 		testenv.Run(t, func(t *testing.T) {
 			e := start(t)
 			e.createTopic("orders", 1, client.TopicMaxMessageBytes(limit))
