@@ -61,31 +61,48 @@ func (m *Mover) Run(ctx context.Context) {
 // later. It works in rounds, in which each queue gets one batch, so that no queue waits for another to run out of letters.
 // Partitions that ask meanwhile take part, but Move does not wait for them to finish.
 func (m *Mover) Move(ctx context.Context) (left bool) {
-	awaited, left := m.round(ctx)
-	for len(awaited) > 0 && ctx.Err() == nil {
-		var busy map[*Sender]bool
-		busy, left = m.round(ctx)
+	var awaited map[*Sender]bool
+	var retryAt time.Time
+	for {
+		began := time.Now()
+		retries := !began.Before(retryAt)
+		busy, left := m.round(ctx, retries)
+		// A failure can take a whole timeout, so the other queues get at least as long before the next attempt.
+		if retries {
+			retryAt = time.Now().Add(max(env.RetryPause, time.Since(began)))
+		}
+		if awaited == nil {
+			awaited = busy
+		}
 		maps.DeleteFunc(awaited, func(s *Sender, _ bool) bool { return !busy[s] })
+		if len(awaited) == 0 || ctx.Err() != nil {
+			return left
+		}
 	}
-	return left
 }
 
 // round gives each pending partition one turn, and returns those that may have more letters. They stay pending. So does
-// one that has failed, which is logged, or one of whose queues the dead-letter topic has refused for now; left reports
-// those. Only one round runs at a time.
-func (m *Mover) round(ctx context.Context) (busy map[*Sender]bool, left bool) {
+// one with a queue that has failed or was refused; left reports those. A queue that has failed gets a turn only with
+// retries. Only one round runs at a time.
+func (m *Mover) round(ctx context.Context, retries bool) (busy map[*Sender]bool, left bool) {
 	defer m.Hold()()
 	busy = make(map[*Sender]bool)
 	var again []*Sender
 	for _, s := range m.pending.Take() {
+		if retries {
+			clear(s.failed)
+		}
 		more, err := s.moveRound(ctx)
-		err = s.log.Attempted(health.DeadLetters, err)
-		failed := s.log.Failed(err) && ctx.Err() == nil
-		if failed {
+		if isComplete := len(s.failed) == 0; isComplete || err != nil {
+			err = s.log.Attempted(health.DeadLetters, err)
+		}
+		if s.log.Failed(err) && ctx.Err() == nil {
 			s.log.Node.Counts.DeadLetterErrors.Add(1)
 			s.log.Node.Log.Warn("cannot move dead messages to the dead-letter topic now", "error", s.log.At(err))
+		} else if err != nil { // the partition or the broker is closing
+			clear(s.failed)
 		}
-		if failed || len(s.refused) > 0 {
+		if len(s.failed)+len(s.refused) > 0 {
 			again = append(again, s)
 		}
 		if more {

@@ -69,30 +69,32 @@ type Sender struct {
 	host SenderHost
 
 	refused map[uint32]int64 // by generation, the steady time of a recent refusal; guarded by Mover.turn
+	failed  map[uint32]bool  // the queues that wait for a retry after an error; guarded likewise
 
 	groupTurn env.LongLock // held while a letter of a group is sent
 }
 
 // NewSender returns the Sender of a partition.
 func NewSender(log *partlog.Log, host SenderHost) *Sender {
-	return &Sender{log: log, host: host, refused: make(map[uint32]int64), groupTurn: env.NewLongLock()}
+	return &Sender{log: log, host: host, refused: make(map[uint32]int64), failed: make(map[uint32]bool), groupTurn: env.NewLongLock()}
 }
 
 // moveRound writes one batch of dead letters for each queue of the partition, and reports whether any may have more.
-// One queue's failure does not stop the others. A queue whose letters the dead-letter topic refuses is not counted as
+// A queue that fails is skipped until the Mover retries it. A queue whose letters the dead-letter topic refuses is not counted as
 // failed, and is skipped for refusalPause.
 func (s *Sender) moveRound(ctx context.Context) (more bool, err error) {
 	var errs []error
 	now := s.log.Node.Clock.Steady()
 	maps.DeleteFunc(s.refused, func(_ uint32, at int64) bool { return time.Duration(now-at) >= refusalPause })
 	for _, generation := range s.host.Generations() {
-		if _, pauses := s.refused[generation]; pauses {
+		if _, pauses := s.refused[generation]; pauses || s.failed[generation] {
 			continue
 		}
 		switch moved, err := s.moveSome(ctx, generation); {
 		case isRefusal(err):
 			s.refused[generation] = now
 		case err != nil:
+			s.failed[generation] = true
 			errs = append(errs, err)
 		case moved:
 			more = true

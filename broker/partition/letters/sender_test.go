@@ -103,6 +103,7 @@ func logOfThree(t *testing.T) *partlog.Log {
 }
 
 func moveAll(ctx context.Context, s *Sender) (err error) {
+	clear(s.failed)
 	for more := true; more && err == nil; {
 		more, err = s.moveRound(ctx)
 	}
