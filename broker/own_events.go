@@ -2,6 +2,7 @@ package broker
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -13,13 +14,17 @@ import (
 // would answer that event too, and so on without end. Withholding the event from the queue would silently lose work
 // that the handler meant for itself. The frames have been verified.
 func (t *Topic) checkOwnEvents(m *txn.Request) error {
+	isOwn := func(share txn.Share) bool { return share.Target.Topic == t.name }
+	if !slices.ContainsFunc(m.Shares, isOwn) {
+		return nil
+	}
 	s := t.findSubscription(m.Input.Name)
 	if s == nil { // the ack fails
 		return nil
 	}
 	filter := s.pattern.Load()
 	for _, share := range m.Shares {
-		if share.Target.Topic != t.name {
+		if !isOwn(share) {
 			continue
 		}
 		for f, rest := protocol.Frame(nil), share.Frames; len(rest) > 0; {

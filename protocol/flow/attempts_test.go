@@ -9,7 +9,7 @@ import (
 )
 
 func TestAnUnreadableLimitOnAttemptsAllowsOne(t *testing.T) {
-	for text, want := range map[string]uint16{"3": 3, "\x01": 1, "\x00\x00\x00\x01": 1, "1.0": 1, "70000": 65535, "0": 0, "": 0} {
+	for text, want := range map[string]uint16{"3": 3, "\x01": 1, "\x00\x00\x00\x01": 1, "1.0": 1, "70000": 0, "0": 0, "": 0} {
 		headers, err := protocol.Headers(nil).Append(HeaderMaxAttempts, []byte(text))
 		require.NoError(t, err)
 		require.Equal(t, want, MaxAttempts(headers), "%q", text)

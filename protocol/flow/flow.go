@@ -81,9 +81,12 @@ func MaxAttempts(headers protocol.Headers) uint16 {
 	if first, _, _, _ := headers.Next(); string(first) == jobwire.HeaderOriginTopic {
 		return 0
 	}
-	n, err := strconv.ParseUint(string(text), 10, 16) // the highest value if the number is too large
+	n, err := strconv.ParseUint(string(text), 10, 16)
 	if errors.Is(err, strconv.ErrSyntax) {
 		return 1
+	}
+	if err != nil { // it is too large, so the queue's limit applies
+		return 0
 	}
 	return uint16(n)
 }

@@ -161,7 +161,11 @@ func (d *deadSteps) lineageOf(b *Batch) *lineage {
 		return nil
 	}
 	if d.lineages[b.Parent] == nil {
-		d.addLineage(&lineage{parent: b.Parent, outer: d.lineageOf(b.owner), cancelled: b.Reason})
+		l := &lineage{parent: b.Parent, outer: d.lineageOf(b.owner)}
+		if b.Stage == Cancelled {
+			l.cancelled = b.Reason
+		}
+		d.addLineage(l)
 	}
 	return d.lineages[b.Parent]
 }
