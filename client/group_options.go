@@ -134,7 +134,7 @@ func StopAt(topic string, offsets []uint64) GroupOption {
 
 // ManualCommit turns off automatic commits, leaving only GroupBatch.Commit, GroupBatch.CommitAt and
 // Group.Commit. The rest of a batch whose Records ended early is still yielded again; a batch from which
-// no record was taken is not.
+// no record was taken is not. The position at which the group begins is still committed; see [InitialPosition].
 func ManualCommit() GroupOption {
 	return func(c *group.Config) error {
 		c.Manual = true

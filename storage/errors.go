@@ -75,6 +75,8 @@ type RangeError struct {
 	End    uint64 // the offset after the last visible one
 	Epoch  uint32
 	Lost   bool // the log has lost a suffix, and the offset may be in it
+
+	Thinned bool // the log may have other messages before Start; see Log.Thinned
 }
 
 // Error names the offset and the range.

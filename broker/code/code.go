@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -115,6 +116,9 @@ func Of(err error) *protocol.Error {
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok {
 		e := &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("%soffset %d is outside", placeOf(err), outside.Offset),
 			Actual: outside.Offset, From: outside.Start, To: outside.End, Epoch: outside.Epoch}
+		if outside.Thinned {
+			e.Hint = activity.ThinnedHint
+		}
 		if outside.Lost {
 			e.Code, e.Detail = protocol.LostSuffix, fmt.Sprintf("%soffset %d is past the end of a log that lost a suffix:", placeOf(err), outside.Offset)
 		}

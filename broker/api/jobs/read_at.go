@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // lookupGap is the largest gap between two offsets that one read covers. Beyond it, a second read is cheaper.
@@ -60,8 +61,12 @@ func readRange(ctx context.Context, cl *client.Client, topic string, partition u
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue
 		}
-		if errors.Is(err, protocol.OffsetOutOfRange) {
-			err = passTo(offsets[0]+1, nil)
+		if outside, ok := errors.AsType[*protocol.Error](err); ok && outside.Code == protocol.OffsetOutOfRange {
+			gone := offsets[0] + 1
+			if outside.Hint != activity.ThinnedHint { // nothing is left before the partition's start
+				gone = max(gone, outside.From)
+			}
+			err = passTo(gone, nil)
 			return taken, err
 		}
 		if err == nil {

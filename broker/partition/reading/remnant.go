@@ -50,7 +50,8 @@ func (r *Reader) RemnantAt(offset uint64) (Remnant, error) {
 // Removed returns the error for a reader whose next message retention has removed. It names the offset at which the reader
 // can continue.
 func (r *Reader) Removed(offset uint64) error {
-	return r.Log.At(&storage.RangeError{Offset: offset, Start: r.Log.StreamStart(), End: r.Log.Visible().Offset, Epoch: r.Log.Epoch()})
+	return r.Log.At(&storage.RangeError{Offset: offset, Start: r.Log.StreamStart(), End: r.Log.Visible().Offset, Epoch: r.Log.Epoch(),
+		Thinned: true})
 }
 
 // consecutivePart returns a frame with the records of the sparse frame f from an offset up to the first missing one, at
