@@ -112,9 +112,27 @@ func (b *Broker) Define(ctx context.Context, topic string, m *settingrules.Topic
 	if err := protocol.ValidTopic(source); isCopy && err != nil {
 		return err
 	}
-	t, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
-	if err != nil || !isCopy {
+	_, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
+	mayExist := err == nil || code.Of(err).Code == protocol.Exists
+	if !isCopy || !mayExist {
 		return err
+	}
+	// An earlier request may have created the topic, and failed before this step.
+	if failure := b.inheritDenyRules(ctx, topic); failure != nil {
+		return rpc.UnknownOutcome(failure)
+	}
+	return err
+}
+
+// inheritDenyRules records the topic that the label settingrules.CopyOf names, if there is one, as an origin of the copy.
+func (b *Broker) inheritDenyRules(ctx context.Context, copyName string) error {
+	t, err := b.currentTopic(ctx, copyName)
+	if err != nil {
+		return err
+	}
+	source := t.labelTable()[settingrules.TopicLabelKey][settingrules.CopyOf]
+	if protocol.ValidTopic(source) != nil {
+		return nil
 	}
 	// A missing source is no error, which would tell any creator of topics whether it exists.
 	origins := []string{source}
@@ -122,7 +140,7 @@ func (b *Broker) Define(ctx context.Context, topic string, m *settingrules.Topic
 		origins = append(origins, original.originTopics()...)
 	}
 	_, err = b.catalog.addOrigins(t, origins)
-	return rpc.UnknownOutcome(err) // the topic was created
+	return err
 }
 
 // Redefine changes the settings and labels of a topic in one step. It obeys the binding.Scope of ctx.

@@ -14,7 +14,11 @@ import (
 // deny rules of the source.
 func (r *replay) destination(ctx context.Context) (protocol.TopicInfo, error) {
 	into, err := r.cl.DescribeTopic(ctx, r.o.into)
-	if !errors.Is(err, protocol.UnknownTopic) {
+	if err == nil {
+		if unfinished, err := r.mayLackDenyRules(ctx, &into); !unfinished {
+			return into, err
+		}
+	} else if !errors.Is(err, protocol.UnknownTopic) {
 		return into, err
 	}
 	defaults, err := r.cl.TopicDefaults(ctx, r.o.topic)
@@ -26,10 +30,21 @@ func (r *replay) destination(ctx context.Context) (protocol.TopicInfo, error) {
 		Set:      settingrules.Labels{settingrules.CopyOf: r.o.topic},
 	}
 	err = raw.Of(r.cl).Ask(ctx, protocol.OpTopicDefine, r.o.into, &definition, nil)
-	if err != nil && !errors.Is(err, protocol.Exists) { // a replay of another partition may have created it
+	if err != nil && !errors.Is(err, protocol.Exists) { // another replay has created it
 		return into, err
 	}
 	return r.cl.DescribeTopic(ctx, r.o.into)
+}
+
+// mayLackDenyRules reports whether a replay has created the destination and copied nothing. The broker adds the deny
+// rules in a second step, which may have failed, and which a repeat of the request completes.
+func (r *replay) mayLackDenyRules(ctx context.Context, into *protocol.TopicInfo) (bool, error) {
+	if slices.ContainsFunc(into.Partitions, func(p protocol.PartitionInfo) bool { return p.End > 0 }) {
+		return false, nil
+	}
+	var reply settingrules.TopicLabelReply
+	err := raw.Of(r.cl).Ask(ctx, protocol.OpTopicLabels, r.o.into, nil, &reply)
+	return err == nil && reply.Labels[settingrules.CopyOf] == r.o.topic, err
 }
 
 // settingsOfCopy returns the settings of a source, apart from those that would refuse its copies. withArchive says that

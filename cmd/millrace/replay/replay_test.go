@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -548,5 +549,22 @@ func TestANewDestinationHasTheSettingsOfItsSource(t *testing.T) {
 		require.False(t, compacts(settings("history")))
 		retention, _ := settings("history").Get(protocol.SettingRetention)
 		require.Zero(t, retention)
+	})
+}
+
+func TestARepeatGivesAHalfCreatedDestinationItsDenyRules(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		cl := open(t, b)
+		send(t, cl, keyed("t", "a", "1"))
+		// A crash leaves the label without its effect.
+		made(t, cl, "u")
+		label := &settingrules.TopicDefinition{Set: settingrules.Labels{settingrules.CopyOf: "t"}}
+		require.NoError(t, raw.Of(cl).Ask(t.Context(), protocol.OpTopicRedefine, "u", label, nil))
+
+		require.EqualValues(t, 1, must(t, b, "t", "--into", "u").Records)
+		var origins map[string][]string
+		b.Broker.WatchOrigins(func(all map[string][]string) { origins = all })
+		require.Equal(t, []string{"t"}, origins["u"])
 	})
 }
