@@ -186,7 +186,7 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d jobs.Death) (
 func (t topicHooks) FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error) {
 	syncing, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
-	_, _ = t.CatchUp(syncing) // while the metadata has no quorum, no topic is created or grows
+	_ = t.CatchUp(syncing) // while the metadata has no quorum, no topic is created or grows
 	holder, exists := t.broker.topics.get(name)
 	if !exists {
 		return letters.Page{}, nil

@@ -48,15 +48,15 @@ type idSearchReply struct {
 
 // CatchUp implements partition.Topic. Just after a failure it fails at once, so that the partitions of a connection do not
 // wait one after another while the metadata has no quorum.
-func (t topicHooks) CatchUp(ctx context.Context) (tried bool, err error) {
+func (t topicHooks) CatchUp(ctx context.Context) error {
 	if failed := t.broker.failedCatchUp.Load(); failed.isRecent(t.broker.Steady()) {
-		return false, failed.err
+		return failed.err
 	}
-	err = t.broker.catalog.sync(ctx)
+	err := t.broker.catalog.sync(ctx)
 	if err != nil {
 		t.broker.failedCatchUp.Store(&failedCall{t.broker.Steady(), err})
 	}
-	return true, err
+	return err
 }
 
 // AskForIDs implements partition.Topic, with one call to each node that leads any of the partitions.

@@ -124,7 +124,7 @@ func (p *Core) learnOfGrowth(r *ids.Run) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), catchUpPatience)
 	defer cancel()
-	if _, err := p.topic.CatchUp(ctx); err != nil {
+	if err := p.topic.CatchUp(ctx); err != nil {
 		return errPartitionsUnknown
 	}
 	p.sharedIDs.CaughtUp.Store(true)

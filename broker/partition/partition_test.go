@@ -35,21 +35,21 @@ type plainTopic struct {
 	settings catalog.Settings
 }
 
-func (*plainTopic) Wants(protocol.Headers) bool           { return true }
-func (*plainTopic) FilterHeaders() []string               { return nil }
-func (*plainTopic) ShareMark(uint32) string               { return "" }
-func (*plainTopic) DiscardsBacklog(uint32, string) bool   { return false }
-func (*plainTopic) FilterOutdated(uint32, string) bool    { return false }
-func (*plainTopic) Name() string                          { return "t" }
-func (*plainTopic) ID() uint64                            { return 1 }
-func (*plainTopic) Level() meta.Level                     { return meta.CurrentLevel }
-func (*plainTopic) RequireLevel(meta.Level) error         { return nil }
-func (*plainTopic) HasSubscriptions() bool                { return false }
-func (*plainTopic) Schema() *schema.Schema                { return nil }
-func (*plainTopic) SubscriptionUsed(uint32)               {}
-func (*plainTopic) SubscriptionName(uint32) string        { return "q" }
-func (*plainTopic) CatchUp(context.Context) (bool, error) { return true, nil }
-func (t *plainTopic) Settings() *catalog.Settings         { return &t.settings }
+func (*plainTopic) Wants(protocol.Headers) bool         { return true }
+func (*plainTopic) FilterHeaders() []string             { return nil }
+func (*plainTopic) ShareMark(uint32) string             { return "" }
+func (*plainTopic) DiscardsBacklog(uint32, string) bool { return false }
+func (*plainTopic) FilterOutdated(uint32, string) bool  { return false }
+func (*plainTopic) Name() string                        { return "t" }
+func (*plainTopic) ID() uint64                          { return 1 }
+func (*plainTopic) Level() meta.Level                   { return meta.CurrentLevel }
+func (*plainTopic) RequireLevel(meta.Level) error       { return nil }
+func (*plainTopic) HasSubscriptions() bool              { return false }
+func (*plainTopic) Schema() *schema.Schema              { return nil }
+func (*plainTopic) SubscriptionUsed(uint32)             {}
+func (*plainTopic) SubscriptionName(uint32) string      { return "q" }
+func (*plainTopic) CatchUp(context.Context) error       { return nil }
+func (t *plainTopic) Settings() *catalog.Settings       { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.
 func openPartition(t *testing.T) *Core { return openPartitionOn(t, vfs.NewMem()) }

@@ -89,7 +89,7 @@ type Topic interface {
 	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on the partition asker, and on those below among.
 	AskForIDs(asker uint32, among int, q ids.Query) (ids.Answer, error)
 	// CatchUp brings this node's copy of the cluster's metadata up to date. Just after a failure, it fails without trying.
-	CatchUp(ctx context.Context) (tried bool, err error)
+	CatchUp(ctx context.Context) error
 	// FilterOutdated reports whether the cluster's metadata may have another filter for a subscription. It takes no lock.
 	FilterOutdated(generation uint32, filter string) bool
 	// DiscardsBacklog reports whether a user has confirmed that a filter removes the subscription's waiting jobs that do
