@@ -650,7 +650,7 @@ func (b standalone) alterTopic(name string, changes *settingrules.TopicDefinitio
 // settings that the topic's schema, its queues or the memory budget do not allow.
 func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	old := t.Settings()
-	s, err := catalog.SettingsOf(changes, old.List())
+	s, err := catalog.SettingsOf(old.KeepTTLIgnored(changes), old.List())
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
 	s.GrownAt, s.GrownFrom = old.GrownAt, old.GrownFrom

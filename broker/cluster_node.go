@@ -347,6 +347,7 @@ func (m *clusterNode) alterTopic(name string, changes *settingrules.TopicDefinit
 	if err != nil {
 		return nil, err
 	}
+	settings = t.Settings().KeepTTLIgnored(settings)
 	s, err := t.altered(settings)
 	if t.outdates(settings) { // after altered, which a newer revision may have made fail; the metadata compares again
 		return t, nil

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -30,4 +31,17 @@ func (s *Settings) JobTTL(queue *protocol.SubscriptionSpec) time.Duration {
 // MessageRetentionPeriod as the ttl too, which was never meant for the topic's other queues.
 func (s *Settings) ttlIsSQSPeriod() bool {
 	return s.MaxMessageBytes == jobwire.SQSMaxMessageBytes && s.TTL == s.Retention
+}
+
+// KeepTTLIgnored returns changes, with ttl=0 added if they would otherwise put an ignored ttl in force. That would end the
+// older jobs of all queues without a question.
+func (s *Settings) KeepTTLIgnored(changes protocol.TopicSettings) protocol.TopicSettings {
+	_, namesTTL := changes.Get(protocol.SettingTTL)
+	_, namesRetention := changes.Get(protocol.SettingRetention)
+	_, namesSize := changes.Get(protocol.SettingMaxMessageBytes)
+	mayRevive := s.ttlIsSQSPeriod() && (namesRetention || namesSize)
+	if !mayRevive || namesTTL {
+		return changes
+	}
+	return append(slices.Clip(changes), protocol.Setting{ID: protocol.SettingTTL, Value: 0})
 }

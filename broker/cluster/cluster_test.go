@@ -291,3 +291,15 @@ func TestNodeIsFoundAtANewAddress(t *testing.T) {
 		require.Equal(t, n.Addr, c.Nodes[0].Status("").Nodes[1].Client)
 	})
 }
+
+func TestRaisingTheRetentionDoesNotReviveTheTTLOfAnEarlierSQSGateway(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cl := clustertest.Start(t).Client()
+		_, err := cl.CreateTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 60_000},
+			{ID: protocol.SettingRetention, Value: 60_000}, {ID: protocol.SettingMaxMessageBytes, Value: 1<<20 + 128<<10}}, false)
+		require.NoError(t, err)
+		info, err := cl.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 90_000}})
+		require.NoError(t, err)
+		require.Contains(t, info.Settings, protocol.Setting{ID: protocol.SettingTTL, Value: 0})
+	})
+}

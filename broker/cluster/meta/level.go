@@ -15,6 +15,10 @@ type Level = releases.Level
 // queue too.
 const LevelDelayedCancels Level = 10
 
+// LevelRefinedSchemaIDs allows a schema in which different parts have the same $id. Release 0.10.0 cannot compile it, and
+// would refuse every message of its topic.
+const LevelRefinedSchemaIDs Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 
@@ -46,7 +50,3 @@ func HoldAt(level Level) string {
 	}
 	return releases.At(max(level, BaseLevel)).Version
 }
-
-// LevelRefinedSchemaIDs allows a schema in which different parts have the same $id. Release 0.10.0 cannot compile it, and
-// would refuse every message of its topic.
-const LevelRefinedSchemaIDs Level = 10

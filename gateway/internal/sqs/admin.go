@@ -249,12 +249,7 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 				other, harm, retentionCommand(name, current, given))
 		}
 	}
-	changes := slices.Clone(given)
-	// The ttl is the copy of the period that an earlier gateway has stored.
-	if stored, _ := current.Get(protocol.SettingTTL); stored != ttl {
-		changes = append(changes, protocol.Setting{ID: protocol.SettingTTL, Value: 0})
-	}
-	return x.ask(protocol.OpTopicAlter, 0, name, changes, nil)
+	return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
 }
 
 // deleteQueue serves DeleteQueue by deleting the queue's topic. It refuses if other queues or consumer groups would

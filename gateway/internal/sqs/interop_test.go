@@ -205,6 +205,7 @@ func TestRetentionPeriodEndsOnlyTheMessagesOfTheSQSQueue(t *testing.T) {
 		require.Empty(t, e.receive(queues["released"], 0))
 		require.Equal(t, "1 0 0", e.counts(queues["prolonged"]))
 		testenv.Sleep(5 * time.Minute)
+		must(c.AlterTopic(ctx, "released", protocol.TopicSettings{{ID: protocol.SettingRetention, Value: 90_000}}))
 		for name, q := range queues {
 			require.Empty(t, e.receive(q, 0), name)
 			require.EqualValues(t, 1, must(c.DescribeSubscription(ctx, name, "billing")).Counts.Ready, name)

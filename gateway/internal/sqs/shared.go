@@ -75,11 +75,8 @@ func (x *exchange) readersOf(topic string) (all jobwire.Readers, err error) {
 func retentionCommand(topic string, current, given protocol.TopicSettings) string {
 	seconds := given[0].Value / 1000
 	command := fmt.Sprintf("millrace topics set %s retention=%ds", topic, seconds)
-	switch ttl, _ := current.Get(protocol.SettingTTL); {
-	case ttl == 0:
+	if sharedTTL(current) == 0 {
 		return command
-	case madeForQueue(current):
-		return command + " ttl=0"
 	}
 	return fmt.Sprintf("%s ttl=%ds", command, seconds)
 }
