@@ -542,7 +542,7 @@ store_points() {
 unfinished_round() {
 	if since 0.8.0; then # first, because the maintenance that prunes would also write a checkpoint of the flows
 		"$work/bin/rewindclient" "$MILLRACE_ADDR" admin-fixture-password "$1" "$(port data api)"
-		for dir in $dirs; do await grep -qs '"pruned": *true' "$dir/topics/scans-$1".*/0/MANIFEST; done
+		for dir in $dirs; do await grep -qs '"gaps": *true' "$dir/topics/scans-$1".*/0/MANIFEST; done
 	fi
 	"$work/bin/flowclient" "$MILLRACE_ADDR" admin-fixture-password "$1"
 	if since 0.7.0; then
