@@ -318,7 +318,7 @@ type RuleList struct {
 
 // RuleCheck checks whether the user in the key has a right.
 //
-//wire:message label=ACL_CHECK
+//wire:message label=RULE_CHECK
 type RuleCheck struct {
 	Right    protocol.Right `wire:"means=right"`
 	Resource Resource       `wire:"means=resource"`

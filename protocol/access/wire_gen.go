@@ -204,7 +204,7 @@ func (m *RuleCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 func (m *RuleCheck) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	m.decode(&r)
-	return r.Done("ACL_CHECK")
+	return r.Done("RULE_CHECK")
 }
 
 func (m *RuleCheck) appendTo(dst []byte) []byte {

@@ -89,7 +89,7 @@ func (s *State) alterTopic(t *Topic, c *AlterTopic) error {
 	}
 	t.Settings, t.Labels = Merge(t.Settings, c.Settings), table
 	t.GrownAt = cmp.Or(c.GrownAt, t.GrownAt)
-	if t.GrownAt != 0 && len(c.Placement) > 0 { // the commands of 0.9.0 and earlier have no GrownAt
+	if t.GrownAt != 0 && len(c.Placement) > 0 { // stored commands from below level 9 have no GrownAt
 		t.GrownFrom = len(t.Partitions)
 	}
 	if err := schemawire.History(t.Schemas).CheckFloor(t.minDurability()); err != nil {

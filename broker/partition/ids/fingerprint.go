@@ -36,7 +36,7 @@ func describesAttempt(name []byte) bool {
 // probeOf hashes a message's ID, which is its first header, with its content, so that a repeat can be told from another
 // message with the same ID. The content is its key, its value and its other headers in any order, except attemptHeaders.
 //
-// Checkpoints of 0.9.0 and earlier have the hash without headers, so the probe also matches that form.
+// Checkpoints from below metadata level 9 have the hash without headers, so the probe also matches that form.
 func probeOf(r *protocol.Record) idtable.Probe {
 	_, id, headers, _ := r.Headers.Next()
 	var sum uint64
