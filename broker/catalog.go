@@ -574,7 +574,7 @@ func (b *Broker) alter(name string, changes *settingrules.TopicDefinition, scope
 	}
 	t, err := b.catalog.alterTopic(name, changes, scope)
 	if err == nil && !t.outdates(changes.Settings) {
-		b.extendLetterRetention(t, retention)
+		b.followRetention(t, retention)
 		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().MinDurability.String())
 	}
 	return t, err

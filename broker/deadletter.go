@@ -96,23 +96,20 @@ func letterRetention(source time.Duration) time.Duration {
 	return max(2*source, 14*24*time.Hour)
 }
 
-// extendLetterRetention lets TOPIC.dlq follow a rise of the retention of t, which was before until now. A group that
-// reads t again needs its letters for as long as the records exist. A retention that a user has shortened is left alone,
-// and none is shortened, because nobody has confirmed what that would remove.
-func (b *Broker) extendLetterRetention(t *Topic, before time.Duration) {
+// followRetention gives TOPIC.dlq the retention that goes with the new one of t, which was before until now. A group that
+// reads t again needs its letters for as long as the records exist. A retention that a user has chosen is left alone.
+func (b *Broker) followRetention(t *Topic, before time.Duration) {
 	letterTopic, exists := b.topics.get(t.name + protocol.DeadLetterSuffix)
 	if !exists {
 		return
 	}
 	present, wanted := letterTopic.Settings().Retention, letterRetention(t.Settings().Retention)
-	follows := before != 0 && present >= letterRetention(before)
-	isShorter := wanted == 0 || present < wanted
-	if unchanged := t.Settings().Retention == before; unchanged || !follows || !isShorter {
+	if isDerived := present == letterRetention(before); !isDerived || present == wanted {
 		return
 	}
 	change := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(wanted.Milliseconds())}}
 	if _, err := b.catalog.alterTopic(letterTopic.name, &settingrules.TopicDefinition{Settings: change}, nil); err != nil {
-		b.log.Warn("cannot extend the retention of a dead-letter topic with that of its source", "topic", letterTopic.name, "error", err)
+		b.log.Warn("cannot change the retention of a dead-letter topic with that of its source", "topic", letterTopic.name, "error", err)
 	}
 }
 

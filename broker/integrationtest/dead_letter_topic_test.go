@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestADeadLetterTopicFollowsALongerRetention(t *testing.T) {
+func TestADeadLetterTopicFollowsTheRetentionOfItsSource(t *testing.T) {
 	const day = uint64(24 * time.Hour / time.Millisecond)
 	for _, nodes := range []int{1, 3} {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
@@ -26,8 +26,8 @@ func TestADeadLetterTopicFollowsALongerRetention(t *testing.T) {
 				return retention / day
 			}
 			require.EqualValues(s, 180, afterSetting("c", 90))
-			require.EqualValues(s, 180, afterSetting("c", 30), "nobody has confirmed a removal")
-			require.EqualValues(s, 200, afterSetting("c", 100))
+			require.Zero(s, afterSetting("c", 0))
+			require.EqualValues(s, 14, afterSetting("c", 1))
 			require.EqualValues(s, 1, afterSetting("c.dlq", 1))
 			require.EqualValues(s, 1, afterSetting("c", 365), "a user has chosen it")
 		})
