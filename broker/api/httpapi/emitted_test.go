@@ -61,7 +61,6 @@ func TestAnAckWithEventsIsChecked(t *testing.T) {
 		for fields, detail := range map[string]string{
 			`"publish":[{"value":"a","queue":"q"}]`: "event 1: an event names no queue",
 			`"publish":[{"value":"a","id":"a"}]`:    "event 1",
-			`"publish":[{"value":"a"}]`:             "would get its own event",
 			`"publish":[],"result":"r"`:             "takes no",
 			`"publish":[],"then":[{"value":"a"}]`:   "takes no",
 		} {
@@ -78,5 +77,13 @@ func TestRequireMatchFailsOnlyTheUnwantedLinesOfABatch(t *testing.T) {
 		lines := shippedEvent + "\n" + typo + "\n" + typo + "\n" + shippedEvent
 		a.lines().do("POST /v1/topics/t/batch", lines).has("failed", "2").has("results.1.error.code", "NO_DESTINATION").has("results.3.offset", "1")
 		a.do("POST /v1/topics/t/messages", "no header").problem(409, "NO_DESTINATION", "wants the message").has("setting", "require_match")
+	})
+}
+
+func TestAJobIsDeadAfterAnAckWithItsQueuesOwnEvent(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		leased := a.startFlow("")
+		a.do("POST"+q+"/ack", leased.receipts(`"publish":[{"value":"a"}]`)).problem(400, "BAD_REQUEST", "would get its own event")
+		a.ok("GET"+q+"/job?partition=0&offset=0&wait=5s").has("state", "dead")
 	})
 }

@@ -275,3 +275,14 @@ func (e *jobEnding) sendOrOmitResult(ctx context.Context, s *session) error {
 	ack := protocol.SettleItem{Verb: protocol.SettleAck, Reason: jobwire.NoResultReason(why)}
 	return lease.Settle(ctx, s, e.queue, []lease.Receipt{e.receipt}, ack)[0]
 }
+
+// sendOrReject is send that makes the job a dead letter if its queue would get its own event. Another attempt would only
+// repeat the worker's side effects. The client libraries do that themselves, after /settle has refused the ack.
+func (e *jobEnding) sendOrReject(ctx context.Context, s *session) error {
+	err := e.send(ctx, s)
+	if refusal, ok := errors.AsType[*protocol.Error](err); ok && refusal.Code == protocol.BadRequest && refusal.Setting == flow.OwnEvents {
+		reject := protocol.SettleItem{Verb: protocol.SettleDead, Reason: refusal.Text()}
+		_ = lease.Settle(ctx, s, e.queue, []lease.Receipt{e.receipt}, reject) // otherwise the next attempt is refused too
+	}
+	return err
+}

@@ -121,7 +121,7 @@ func (in *settleInput) apply(x *exchange, s *session, each settlement) (settled,
 		if err != nil {
 			return settled{}, err
 		}
-		errs = []error{(&jobEnding{in.name(), receipts[0], plan}).send(ctx, s)}
+		errs = []error{(&jobEnding{in.name(), receipts[0], plan}).sendOrReject(ctx, s)}
 	} else {
 		errs = lease.Settle(ctx, s, in.name(), receipts, how)
 	}
