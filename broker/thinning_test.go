@@ -123,8 +123,7 @@ func TestThinningKeepsAJobThatHasJustEnded(t *testing.T) {
 func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, k *snoozedAmongFinished){
 		"another queue": func(t *testing.T, k *snoozedAmongFinished) { consume(t, k.p, group("idle"), 2) },
-		"a queue without retain under the interest policy": func(t *testing.T, k *snoozedAmongFinished) {
-			consume(t, k.p, group("idle", uint64(protocol.SettingRetain), 0), 2)
+		"the interest policy": func(t *testing.T, k *snoozedAmongFinished) {
 			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}})
 			require.NoError(t, err)
 		},
@@ -154,9 +153,8 @@ func TestNothingButANeedStopsAThinning(t *testing.T) {
 		"an idle queue without retain": func(t *testing.T, k *snoozedAmongFinished) {
 			consume(t, k.p, group("idle", uint64(protocol.SettingRetain), 0), 2)
 		},
-		"the interest policy": setting(protocol.SettingRetentionPolicy, uint64(protocol.RetainInterest)),
-		"an archive":          setting(protocol.SettingArchive, 1),
-		"compaction":          setting(protocol.SettingCleanup, uint64(protocol.CleanupCompact|protocol.CleanupDelete)),
+		"an archive": setting(protocol.SettingArchive, 1),
+		"compaction": setting(protocol.SettingCleanup, uint64(protocol.CleanupCompact|protocol.CleanupDelete)),
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			k := newSnoozedAmongFinished(t)

@@ -49,7 +49,7 @@ var Topic = [...]Row{
 		Text: "a partition is compacted when this share of its sealed bytes is new since the last compaction"},
 	{ID: 13, Name: "retention_policy", Type: words(Choice, "policy", "POLICY", "limits", "interest"), Max: 1, Zero: "limits", Always: true,
 		Risk: Risk{Harm: Removes, If: Lowered, Cleanup: deleting},
-		Text: "limits: retention_bytes also removes unsettled messages, which count as expired; interest: no limit removes an unsettled message"},
+		Text: "limits: retention_bytes also removes unsettled messages, which count as expired; interest: everything from the oldest unsettled message on is kept"},
 	{ID: 14, Name: "archive", Type: onOff, Max: 1, Zero: "off", Always: true,
 		Risk: Risk{Harm: Removes, If: Lowered},
 		Text: "archive the segments that retention and compaction remove, for consume --include-deleted"},

@@ -27,8 +27,9 @@ func (r *Service) selectKept(ctx context.Context) (*keptJobs, error) {
 	if over == 0 {
 		return nil, nil
 	}
-	end, err := r.thinningEnd(overdue)
-	if err != nil {
+	end, err := r.thinningEnd(overdue, settings)
+	allNeeded := end != overdue && end.Offset <= r.partLog.Storage.Start()
+	if err != nil || allNeeded {
 		return nil, err
 	}
 	most, gains := r.mostKept(end.Offset, settings)
@@ -39,12 +40,12 @@ func (r *Service) selectKept(ctx context.Context) (*keptJobs, error) {
 	undecided, _ := r.tracker.Pin()
 	kept := &keptJobs{pin: min(end.Index+1, undecided), end: end.Offset, most: most}
 	for _, generation := range r.generations() {
-		if complete, err := r.addUnsettled(kept, generation, settings); !complete {
+		if complete, err := r.addUnsettled(kept, generation); !complete {
 			return nil, err
 		}
 	}
 	// Look for open batches and ended jobs after the unsettled ones, so that a job which ends meanwhile is found.
-	r.addBatches(kept, settings)
+	r.addBatches(kept)
 	statusTime := r.statusTime(settings.Retention)
 	if err := r.addRecentEnds(ctx, kept, statusTime); err != nil || !kept.few() {
 		return nil, err
@@ -55,14 +56,18 @@ func (r *Service) selectKept(ctx context.Context) (*keptJobs, error) {
 	return kept, nil
 }
 
-// thinningEnd returns where thinning stops. That is the end of the overdue segments, unless a rewind waits to replay
-// earlier messages.
-func (r *Service) thinningEnd(overdue storage.End) (storage.End, error) {
+// thinningEnd returns where thinning stops. That is the end of the overdue segments, unless a queue needs all messages
+// from an earlier one on: for a rewind that waits, or under the interest policy.
+func (r *Service) thinningEnd(overdue storage.End, s *catalog.Settings) (storage.End, error) {
 	st := r.host.Lock()
 	defer st.Unlock()
 	stop := overdue.Offset
 	for q := range st.Queues() {
-		stop = min(stop, max(q.ReplayFrom, r.partLog.Storage.Start()))
+		needsAllFrom := q.ReplayFrom
+		if s.Policy == protocol.RetainInterest {
+			needsAllFrom = q.OldestNeeded()
+		}
+		stop = min(stop, max(needsAllFrom, r.partLog.Storage.Start()))
 	}
 	if stop == overdue.Offset {
 		return overdue, nil
@@ -96,17 +101,15 @@ func (r *Service) NoteThinned(n *Needs) {
 }
 
 // needsOldJobs reports whether the age limit must spare the queue's unfinished jobs.
-func (q Queue) needsOldJobs(s *catalog.Settings) bool {
-	return q.Retains() || q.needsLetters() || s.Policy == protocol.RetainInterest
-}
+func (q Queue) needsOldJobs() bool { return q.Retains() || q.needsLetters() }
 
 // addUnsettled keeps the messages that a queue needs and has not settled. complete is false, and the thinning is off, if
 // they are too many or the queue has not caught up with them yet. It holds the state's lock for one page at a time.
-func (r *Service) addUnsettled(k *keptJobs, generation uint32, s *catalog.Settings) (complete bool, err error) {
+func (r *Service) addUnsettled(k *keptJobs, generation uint32) (complete bool, err error) {
 	const pageSize = 4096
 	// Counting is much cheaper than listing, and settles the case of a queue without workers.
 	needed, err := r.lostJobs(generation, func(q Queue) uint64 {
-		if !q.needsOldJobs(s) {
+		if !q.needsOldJobs() {
 			return 0
 		}
 		return k.end
@@ -121,7 +124,7 @@ func (r *Service) addUnsettled(k *keptJobs, generation uint32, s *catalog.Settin
 			return false, err
 		}
 		q, exists := st.Queue(generation)
-		if !exists || !q.needsOldJobs(s) {
+		if !exists || !q.needsOldJobs() {
 			st.Unlock()
 			break
 		}
@@ -140,11 +143,11 @@ func (r *Service) addUnsettled(k *keptJobs, generation uint32, s *catalog.Settin
 
 // addBatches keeps the jobs that have returned the open batches. Their parts, whose results the callbacks will read, then
 // stay as steps of the same flows.
-func (r *Service) addBatches(k *keptJobs, s *catalog.Settings) {
+func (r *Service) addBatches(k *keptJobs) {
 	var parents []uint64
 	st := r.host.Lock()
 	for q := range st.Queues() {
-		if q.needsOldJobs(s) {
+		if q.needsOldJobs() {
 			parents = append(parents, q.Flows.Batches.Parents()...)
 		}
 	}

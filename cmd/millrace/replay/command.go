@@ -37,7 +37,7 @@ var Replay = cli.Command{
 		"one stops the earlier. Replays of different partitions run side by side.\n" +
 		"# Output and exit codes\n" +
 		"With -o json: " +
-		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","delayed","dry_run","seconds"}; ` +
+		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","delayed","old_jobs","dry_run","seconds"}; ` +
 		`"there" counts the copies that OTHER already had, and "doubled" its second copies.` + "\n" +
 		"The exit code is 6 if there is damage; --skip-corrupt skips it.",
 	Prepare: `seq 1 9 | millrace produce orders -q`,

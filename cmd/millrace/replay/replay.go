@@ -74,9 +74,10 @@ type facts struct {
 	Bytes      int64          `json:"bytes"`   // of their keys, headers and values
 	There      int64          `json:"there"`
 	Doubled    int64          `json:"doubled"`
-	Damaged    int            `json:"damaged"`           // places
-	Invalid    int            `json:"invalid,omitempty"` // messages that --skip-invalid skipped
-	Delayed    uint64         `json:"delayed,omitempty"` // messages of the whole source that were not due when it began
+	Damaged    int            `json:"damaged"`            // places
+	Invalid    int            `json:"invalid,omitempty"`  // messages that --skip-invalid skipped
+	Delayed    uint64         `json:"delayed,omitempty"`  // messages of the whole source that were not due when it began
+	OldJobs    bool           `json:"old_jobs,omitempty"` // the source keeps jobs for its queues before its start, which are not copied
 	DryRun     bool           `json:"dry_run"`
 	Seconds    float64        `json:"seconds"`
 }
@@ -171,6 +172,9 @@ func (r *replay) print(w io.Writer) {
 	}
 	if f.Invalid > 0 {
 		fmt.Fprintf(w, "; skipped %s", cli.Plural(f.Invalid, "invalid record"))
+	}
+	if f.OldJobs {
+		fmt.Fprint(w, "; left out the jobs that queues keep past the retention, which --include-deleted copies")
 	}
 	if f.Delayed > 0 {
 		fmt.Fprintf(w, "; left out %s that %s not due", display.Count(f.Delayed, "delayed message"), display.Plural(f.Delayed, "is", "are"))
@@ -320,6 +324,10 @@ func (r *replay) resolve(ctx context.Context) error {
 				}
 				return e
 			}
+		}
+		if n := int(from[i].Partition); n < len(info.Partitions) {
+			startsAfterJobs := from[i].Offset == from[i].Start && info.Partitions[n].Start < from[i].Start
+			r.facts.OldJobs = r.facts.OldJobs || startsAfterJobs
 		}
 		first, end := from[i].Offset, min(to[i].Offset, to[i].End)
 		r.facts.Partitions = append(r.facts.Partitions, &offsetRange{Partition: from[i].Partition, From: first, To: max(first, end)})

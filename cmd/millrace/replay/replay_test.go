@@ -446,6 +446,43 @@ func TestReplayReadsDeletedMessagesFromTheArchive(t *testing.T) {
 	})
 }
 
+func TestReplayDoesNotPassOverOldJobsInSilence(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const jobs, retention = 8, 20 * time.Second
+		b := testenv.Start(t)
+		cl := open(t, b)
+		made(t, cl, "t", protocol.Setting{ID: protocol.SettingRetention, Value: uint64(retention.Milliseconds())})
+		q, err := cl.Queue("t", "q")
+		require.NoError(t, err)
+		_, err = q.Ensure(t.Context())
+		require.NoError(t, err)
+		for range jobs {
+			send(t, cl, client.Message{Topic: "t", Value: []byte("job")})
+		}
+		for d, err := range q.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			if d.Offset == 0 {
+				require.NoError(t, d.Snooze(t.Context(), time.Hour, ""))
+			} else {
+				require.NoError(t, d.Ack(t.Context()))
+			}
+			if d.Offset == jobs-1 {
+				break
+			}
+		}
+		for range 10 {
+			b.Advance(retention)
+			testenv.Sleep(time.Second) // the compactor runs
+		}
+
+		require.Contains(t, talk(t.Context(), b, "t", "--into", "new").stdout, "left out the jobs that queues keep")
+		all := must(t, b, "t", "--into", "all", "--include-deleted")
+		require.EqualValues(t, 1, all.Records)
+		require.False(t, all.OldJobs)
+		require.Contains(t, talk(t.Context(), b, "t", "--into", "gap", "--from", "1").stderr, "OFFSET_OUT_OF_RANGE")
+	})
+}
+
 func TestACompactedTopicIsReplayedWithItsGaps(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.CompactRate = -1 }})
