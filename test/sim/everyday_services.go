@@ -61,7 +61,7 @@ func (w *everyday) addService(topic, name string) {
 		s.KeyRate = 5
 	}
 	s.MaxAttempts = workload.Pick(w.Choices, choice+".max_attempts", 25, 0, 1)
-	if s.MaxAttempts > 0 && w.On("everyday.higher_limits", 0) { // a publisher can raise those
+	if s.MaxAttempts > 0 && !w.avoids(higherLimits) {
 		s.MaxAttempts++
 	}
 	if w.On(choice+".revision", 50) {

@@ -178,26 +178,33 @@ func (w *everyday) publishSteadily(ctx context.Context, rng *rand.Rand) error {
 }
 
 func (w *everyday) addPartition(ctx context.Context, t *everydayTopic, _ *rand.Rand) error {
-	return unlessRefused(w.grow(ctx, t))
+	return unlessRefused(w.grow(ctx, t, w.shop.AlterTopic))
 }
 
-// growIdleTopic requires that a topic can gain a partition once all work that is due has been finished.
+// growIdleTopic requires that a topic can gain a partition once all work that is due has been finished. The
+// operator may have to confirm that.
 func (w *everyday) growIdleTopic(ctx context.Context, rng *rand.Rand) error {
 	t := workload.OneOf(rng, w.topics...)
-	err := w.grow(ctx, t)
+	err := w.grow(ctx, t, w.shop.AlterTopic)
+	if workload.OutcomeOf(err) == model.Refused {
+		err = w.grow(ctx, t, w.shop.AlterTopicAllowingReorder)
+	}
 	w.Require(workload.OutcomeOf(err) != model.Refused, "key/movable", "%s cannot gain a partition although all its readers are idle: %v", t.name, err)
 	return unlessRefused(err)
 }
 
+// topicChange is a request that changes the settings of a topic.
+type topicChange func(ctx context.Context, topic string, settings protocol.TopicSettings) (protocol.TopicInfo, error)
+
 // grow adds a partition as the manual says: the publisher pauses before and after it.
-func (w *everyday) grow(ctx context.Context, t *everydayTopic) error {
+func (w *everyday) grow(ctx context.Context, t *everydayTopic, alter topicChange) error {
 	const pause = 6 * time.Second
 	settings, err := client.TopicSettings(client.TopicPartitions(int(t.partitions) + 1))
 	if err != nil {
 		return err
 	}
 	w.cluster.pass(pause)
-	_, err = w.shop.AlterTopic(ctx, t.name, settings)
+	_, err = alter(ctx, t.name, settings)
 	w.Note(w.shop.Name, "adds the partition %s/%d, error %v", t.name, t.partitions, err)
 	if err != nil {
 		return err
@@ -284,6 +291,9 @@ func (w *everyday) purge(ctx context.Context, s *service, _ *rand.Rand) error {
 }
 
 func (w *everyday) removeQueue(ctx context.Context, s *service, _ *rand.Rand) error {
+	if len(s.Cancellations) > 0 && w.avoids(removalAfterCancel) {
+		return nil
+	}
 	w.stopWorker(s)
 	call, err := w.Call(func() error { return w.shop.DeleteSubscription(ctx, s.Topic, s.Name) })
 	w.Note(w.shop.Name, "removes %v, error %v", s, err)
