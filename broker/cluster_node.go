@@ -53,7 +53,7 @@ func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	m.origins.mu.Lock()
 	defer m.origins.mu.Unlock()
 	newOrigins, err := m.applyTopic(mt, &s)
-	if newOrigins {
+	if newOrigins || m.lacksNamesake(mt.Name) || m.lacksNamesake(mt.Name+protocol.DeadLetterSuffix) {
 		m.publishOrigins()
 	}
 	return err

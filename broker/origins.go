@@ -27,6 +27,8 @@ const (
 type originWatch struct {
 	mu   sync.Mutex                // taken before the broker's admin lock
 	tell func(map[string][]string) // guarded by mu; may be nil
+
+	namesakes map[string]bool // guarded by mu; the topics for which tell was given a namesake
 }
 
 // WatchOrigins calls f with the topics whose dead letters each topic holds, now and after every change; "*" stands for
@@ -46,22 +48,67 @@ func (b *Broker) publishOrigins() {
 		return
 	}
 	all := make(map[string][]string)
+	b.origins.namesakes = make(map[string]bool)
 	for _, t := range b.Topics() {
-		if list := t.originTopics(); len(list) > 0 {
+		list := t.originTopics()
+		if source, found := t.namesake(); found {
+			list = append(list, source)
+			b.origins.namesakes[t.name] = true
+		}
+		if len(list) > 0 {
 			all[t.name] = list
 		}
 	}
 	b.origins.tell(all)
 }
 
+// namesake returns T if t is T.dlq and may hold its dead letters, which is not recorded. That is so if T exists, or if t has
+// got letters that no recorded origin explains. Otherwise t merely has such a name.
+func (t *Topic) namesake() (source string, found bool) {
+	source, found = strings.CutSuffix(t.name, protocol.DeadLetterSuffix)
+	if !found {
+		return "", false
+	}
+	if _, exists := t.broker.topics.get(source); exists {
+		return source, true
+	}
+	for _, value := range t.subs.byGen.Range {
+		if value.(*subscription).name == settingrules.DeadLetterQueue {
+			return source, len(t.originTopics()) == 0
+		}
+	}
+	return "", false
+}
+
+// lacksNamesake reports whether the topic of that name has a namesake that is not published yet. origins.mu is held.
+func (b *Broker) lacksNamesake(name string) bool {
+	t, exists := b.topics.get(name)
+	if !exists || b.origins.namesakes[name] {
+		return false
+	}
+	_, found := t.namesake()
+	return found
+}
+
+// publishNamesake must be called before t gets dead letters. admin is not held.
+func (b *Broker) publishNamesake(t *Topic) {
+	b.origins.mu.Lock()
+	defer b.origins.mu.Unlock()
+	if b.lacksNamesake(t.name) {
+		b.publishOrigins()
+	}
+}
+
 // forgetOrigins publishes that a deleted topic has no origins any more; admin is not held.
 func (b *Broker) forgetOrigins(t *Topic) {
-	if t == nil || len(t.originList()) == 0 {
+	if t == nil {
 		return
 	}
 	b.origins.mu.Lock()
 	defer b.origins.mu.Unlock()
-	b.publishOrigins()
+	if len(t.originList()) > 0 || b.origins.namesakes[t.name] {
+		b.publishOrigins()
+	}
 }
 
 // originList returns the sorted names of the topics whose dead letters t has received. The list may also contain

@@ -130,7 +130,8 @@ func TestTheBrokersOwnTopicsNeedARuleThatNamesThem(t *testing.T) {
 func TestAPatternCoversTheCopiesOfATopicOnlyTogetherWithThatTopic(t *testing.T) {
 	const read, write = protocol.RightRead, protocol.RightWrite
 	family := allow("app", access.MatchPrefix, "orders.", read, write)
-	origins := map[string][]string{"orders.old": {"orders"}, "orders.new.old": {"orders.new"}, "orders.imported": {"sales"}}
+	origins := map[string][]string{"orders.old": {"orders"}, "orders.new.old": {"orders.new"}, "orders.imported": {"sales"},
+		"orders.dlq": {"orders"}, "orders.dlq.dlq": {"orders.dlq"}, "orders.old.dlq": {"orders", "orders.old"}, "orders.new.dlq": {"orders.new"}}
 	copies := []string{"orders.dlq", "orders.dlq.dlq", "orders.old", "orders.old.dlq"}
 	with := func(rules ...access.Rule) *Table {
 		return withRules(t, withUser(t, New(secret), "app", 0), rules...).WithOrigins(origins)
@@ -141,7 +142,8 @@ func TestAPatternCoversTheCopiesOfATopicOnlyTogetherWithThatTopic(t *testing.T) 
 	for _, topic := range copies {
 		require.Zero(t, rights(topic, family), topic)
 		require.Zero(t, rights(topic, allow("app", access.MatchGlob, "*s.*", read)), topic)
-		require.Equal(t, access.RightsOf(read), rights(topic, family, allow("app", access.MatchExact, "orders", read)), topic)
+		require.Equal(t, family.Rights, rights(topic, family, allow("app", access.MatchExact, "orders", read)), topic)
+		require.Equal(t, access.RightsOf(write), rights(topic, family, allow("app", access.MatchExact, "orders", write)), topic)
 		require.Equal(t, access.RightsOf(read), rights(topic, family, allow("app", access.MatchExact, topic, read)), topic)
 		require.Equal(t, access.RightsOf(read), rights(topic, allow("app", access.MatchPrefix, "orders", read)), topic)
 	}
@@ -149,6 +151,8 @@ func TestAPatternCoversTheCopiesOfATopicOnlyTogetherWithThatTopic(t *testing.T) 
 		require.Equal(t, family.Rights, rights(topic, family), topic)
 	}
 	require.Equal(t, access.RightsOf(read), rights("orders.dlq", family, allow("app", access.MatchGlob, "*.dlq", read)))
+
+	require.Equal(t, access.RightsOf(read), rights("app.dlq", allow("app", access.MatchPrefix, "app.", read)), "it is no copy")
 
 	acl := family
 	acl.Rights = access.KafkaACL | access.KafkaAll

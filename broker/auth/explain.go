@@ -76,7 +76,7 @@ func (v *View) whyNot(m *access.RuleCheck) string {
 	}
 	source, isCopy := v.namedAfter(m.Name)
 	if r := v.firstRule(m, false); r != nil && isCopy && m.Resource == access.ResourceTopic {
-		return fmt.Sprintf("%s does not cover the copies of %s; allow the right on that topic, or name this one in a rule", r, source)
+		return fmt.Sprintf("%s does not cover the copies of %s; allow reading that topic, or name this one in a rule", r, source)
 	}
 	return "no role or rule allows it"
 }

@@ -45,7 +45,8 @@ func (v *View) MayDeadLetter(source, target string) bool {
 
 // matchTopic returns the rights that the roles and rules allow and deny on a topic. A pattern such as orders.* does not
 // cover the topic orders, but by accident it matches the names of its copies, such as orders.dlq. On those, a pattern
-// therefore allows only what is allowed on the source, unless it spells out the ending, as *.dlq does.
+// therefore gives a user who may not read the source only the rights that the user has there, unless it spells out the
+// ending, as *.dlq does.
 func (v *View) matchTopic(name string) grant {
 	s := &v.scopes[access.ResourceTopic]
 	g := s.match(name, internal(name))
@@ -56,7 +57,11 @@ func (v *View) matchTopic(name string) grant {
 	if !isCopy {
 		return g
 	}
-	intended := v.matchTopic(source).allow | s.exact[name].allow
+	onSource := v.matchTopic(source).allow
+	if onSource.Has(protocol.RightRead) {
+		return g
+	}
+	intended := onSource | s.exact[name].allow
 	ending := name[len(source):]
 	for i := range s.patterns {
 		if p := &s.patterns[i]; strings.Contains(p.text, ending) && p.covers(name) {
@@ -70,9 +75,6 @@ func (v *View) matchTopic(name string) grant {
 // namedAfter returns the source of a topic that holds the messages of another one, and whose name is that of the source
 // with a dot and an ending.
 func (v *View) namedAfter(topic string) (source string, found bool) {
-	if source, found = strings.CutSuffix(topic, protocol.DeadLetterSuffix); found {
-		return source, true
-	}
 	origins := v.origins[topic]
 	for end := strings.LastIndexByte(topic, '.'); end > 0; end = strings.LastIndexByte(topic[:end], '.') {
 		if slices.Contains(origins, topic[:end]) {

@@ -1,0 +1,30 @@
+package broker
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestATopicNamedLikeADeadLetterTopicHasAnOriginOnlyIfItMayHoldItsLetters(t *testing.T) {
+	b := open(t, options(vfs.NewMem()))
+	var origins map[string][]string
+	watch := func() { b.WatchOrigins(func(all map[string][]string) { origins = all }) }
+	obtain(t, b, "app.dlq")
+	hooks := topicHooks{obtain(t, b, "orders").topic}
+	watch()
+	require.Empty(t, origins)
+
+	for _, name := range []string{"orders.dlq", "mailer.dlq"} {
+		_, err := hooks.DeadLetterTopic(t.Context(), name)
+		require.NoError(t, err)
+	}
+	want := map[string][]string{"orders.dlq": {"orders"}, "mailer.dlq": {"orders"}}
+	require.Equal(t, want, origins)
+
+	require.NoError(t, b.Delete("orders"))
+	watch()
+	require.Equal(t, want, origins, "the letters outlive their topic")
+}
