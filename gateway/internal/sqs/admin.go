@@ -312,7 +312,10 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 	}
 	// Nobody else reads the topic, so its delayed messages can be removed too.
 	if other == "" && own {
-		return none{}, x.purgeWithDelayed(queueNamed(q.name))
+		if err := x.purgeWithDelayed(queueNamed(q.name)); err != nil {
+			return none{}, err
+		}
+		return none{}, x.purgeExpiredLetters(q.name)
 	}
 	delayed, err := x.countDelayed(q.name, int(q.topic.Partitions))
 	if err != nil {
@@ -322,7 +325,28 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 		return none{}, unsupportedOperation.errorf("The topic also has %s, which would lose the delayed messages. Repeat this when none is delayed, or purge the others with: millrace queues purge %s %s",
 			cmp.Or(other, keptLog), q.name, subscription)
 	}
-	return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), 0)
+	if err := lease.Purge(x.context(), x.session, queueNamed(q.name), 0); err != nil {
+		return none{}, err
+	}
+	return none{}, x.purgeExpiredLetters(q.name)
+}
+
+// purgeExpiredLetters completes the purge of a dead-letter queue. Its letters outlast MessageRetentionPeriod in the
+// broker's own queue, where SQS clients could not remove them otherwise. They stay if the user may not purge that queue.
+func (x *exchange) purgeExpiredLetters(topic string) error {
+	letters := lease.Queue{Topic: topic, Name: deadLetterSubscription}
+	// Most queues have no letters, and asking first spares the audit log a refusal.
+	_, err := lease.Labels(x.context(), x.session, letters)
+	if err == nil {
+		err = x.checkResumed()
+	}
+	if err == nil {
+		err = lease.Purge(x.context(), x.session, letters, 0)
+	}
+	if err == nil || isMissing(err) || errors.Is(err, protocol.Denied) {
+		return nil
+	}
+	return serviceUnavailable.errorf("The queue may not be purged completely: %v", err)
 }
 
 // purgeWithDelayed removes all messages of a queue, including the delayed ones. A purge covers only the messages that

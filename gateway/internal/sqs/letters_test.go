@@ -56,6 +56,27 @@ func TestDeadLetterThatExpiredForSQSClientsCanBeRedriven(t *testing.T) {
 	})
 }
 
+func TestSQSClientCanRemoveDeadLettersThatExpiredForIt(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		dead, q := e.withDeadLetters()
+		require.Empty(t, e.set(dead, "MessageRetentionPeriod", "60"))
+		expireOne := func() {
+			e.fail(q, "pay")
+			testenv.Sleep(2 * time.Minute)
+			require.Empty(t, e.receive(dead, 0))
+			require.Equal(t, 1, letters(t, c, "dead"))
+		}
+		expireOne()
+		must(e.PurgeQueue(t.Context(), &sdk.PurgeQueueInput{QueueUrl: dead}))
+		require.Zero(t, letters(t, c, "dead"))
+
+		expireOne()
+		must(e.DeleteQueue(t.Context(), &sdk.DeleteQueueInput{QueueUrl: dead}))
+		_, err := c.DescribeTopic(t.Context(), "dead")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
+	})
+}
+
 func TestRemovedDeadLetterIsGoneEverywhereAndAudited(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		ctx, e := t.Context(), s.as("owner", secret)
