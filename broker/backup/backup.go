@@ -63,6 +63,9 @@ func archiveOnce(ctx context.Context, env Env, from Source, file string, o Optio
 	if m.access != nil {
 		report.note("the archive holds users, tokens and rules with their password keys; store it securely")
 	}
+	if len(o.Topics) > 0 && !o.NoUsers {
+		report.note("an archive of selected topics has no users, tokens and rules; to keep those, back up without --topic")
+	}
 	if m.levelAssumed {
 		report.note("%s", levelAssumedWarning)
 	}

@@ -211,7 +211,7 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	require.NotEmpty(t, m.access, "a continuous backup has them too")
 	require.NoError(t, m.close())
 
-	must(t, "backup", b.Dir(), file, "--topic", "a")
+	require.Contains(t, strings.Join(must(t, "backup", b.Dir(), file, "--topic", "a").Notes, "\n"), "has no users")
 	to = filepath.Join(t.TempDir(), "one topic")
 	must(t, "restore", file, to)
 	require.NoFileExists(t, filepath.Join(to, guard.File), "those who get one topic get no password keys")
