@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -57,6 +58,33 @@ func (t topicHooks) CatchUp(ctx context.Context) error {
 		t.broker.failedCatchUp.Store(&failedCall{t.broker.Steady(), err})
 	}
 	return err
+}
+
+// confirmPartitionCounts lets the partitions that this node has begun to lead learn how many their topics have. Otherwise
+// their first message with an ID would do that, and be refused if the metadata has lost its quorum by then.
+func (b *Broker) confirmPartitionCounts(ctx context.Context, topics []*Topic) {
+	if !b.catalog.replicated() {
+		return
+	}
+	var waiting []*Partition
+	for _, t := range topics {
+		for _, p := range t.Partitions() {
+			if p.PartLog().Unavailable() == nil && !p.KnowsPartitionCount() {
+				waiting = append(waiting, p)
+			}
+		}
+	}
+	if len(waiting) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, partition.CatchUpPatience)
+	defer cancel()
+	if err := b.catalog.sync(ctx); err != nil {
+		return // the next round tries again
+	}
+	for _, p := range waiting {
+		p.ConfirmPartitionCount()
+	}
 }
 
 // AskForIDs implements partition.Topic, with one call to each node that leads any of the partitions.

@@ -62,6 +62,7 @@ func (b *Broker) Tend(ctx context.Context) {
 			turn++
 		}
 	}
+	b.confirmPartitionCounts(ctx, topics)
 	b.removeLeftovers()
 	b.coordinator.update()
 	b.rt.Losses.Report(b.rt.Node, false)

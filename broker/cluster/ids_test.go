@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -111,7 +112,7 @@ func TestPartitionThatDoesNotAnswerBlocksNewPartitions(t *testing.T) {
 
 func TestLeaderStoresNoIDUntilItHasLearnedTheNumberOfPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t)
+		c := clustertest.Start(t, clustertest.Options{Broker: func(o *broker.Options) { o.Upkeep = -1 }})
 		_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicReplicas(1))
 		require.NoError(t, err)
 		c.Settle()
@@ -138,7 +139,7 @@ func TestLeaderStoresNoIDUntilItHasLearnedTheNumberOfPartitions(t *testing.T) {
 			require.NoError(t, send(""))
 			require.ErrorContains(t, send("a"), "whether the topic has gained partitions")
 		})
-		require.NoError(t, send("a"))
+		lone.Broker.Tend(t.Context())
 		withoutMetadata(func() { require.NoError(t, send("b")) })
 		_ = p.Close(t.Context()) // it repeats the error of Send
 	})

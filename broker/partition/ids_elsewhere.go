@@ -108,8 +108,8 @@ func (p *Core) searchElsewhere(r *ids.Run) error {
 	return errIDsClaimed
 }
 
-// catchUpPatience bounds the wait for the cluster's metadata before a publish with IDs.
-const catchUpPatience = time.Second
+// CatchUpPatience bounds the wait for the cluster's metadata before a publish with IDs.
+const CatchUpPatience = time.Second
 
 var errPartitionsUnknown = &protocol.Error{Code: protocol.NoQuorum, Hint: "nothing was stored; send it again",
 	Detail: "the partition's leader cannot learn whether the topic has gained partitions, which may have these IDs"}
@@ -118,18 +118,24 @@ var errPartitionsUnknown = &protocol.Error{Code: protocol.NoQuorum, Hint: "nothi
 // may have known of more partitions. If that fails, the run is refused, because one of those may have stored it already.
 func (p *Core) learnOfGrowth(r *ids.Run) error {
 	producerKnowsMore := int(r.MostPartitions()) > p.topic.Settings().Partitions
-	firstOfTerm := r.Routed() && !p.sharedIDs.CaughtUp.Load()
+	firstOfTerm := r.Routed() && !p.KnowsPartitionCount()
 	if !producerKnowsMore && !firstOfTerm {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), catchUpPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), CatchUpPatience)
 	defer cancel()
 	if err := p.topic.CatchUp(ctx); err != nil {
 		return errPartitionsUnknown
 	}
-	p.sharedIDs.CaughtUp.Store(true)
+	p.ConfirmPartitionCount()
 	return nil
 }
+
+// KnowsPartitionCount reports whether this leader knows of every partition that an earlier one may have known of.
+func (p *Core) KnowsPartitionCount() bool { return p.sharedIDs.CaughtUp.Load() }
+
+// ConfirmPartitionCount records that this node has caught up with the metadata since it began to lead the partition.
+func (p *Core) ConfirmPartitionCount() { p.sharedIDs.CaughtUp.Store(true) }
 
 // AnswerIDs answers a partition that is about to store messages with IDs, which is this one if isAsker. Unless the
 // answer is confirmed, it holds only after ConfirmIDs.
