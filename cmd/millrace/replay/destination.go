@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/client/raw"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
@@ -33,7 +35,22 @@ func (r *replay) destination(ctx context.Context) (protocol.TopicInfo, error) {
 	if err != nil && !errors.Is(err, protocol.Exists) { // another replay has created it
 		return into, err
 	}
-	return r.cl.DescribeTopic(ctx, r.o.into)
+	if into, err = r.cl.DescribeTopic(ctx, r.o.into); err == nil {
+		r.c.Notice("created topic %s with %s", r.o.into, retentionOf(into.Settings))
+	}
+	return into, err
+}
+
+// retentionOf lists the settings by which a topic removes or expires messages, as NAME=VALUE.
+func retentionOf(settings protocol.TopicSettings) string {
+	cleanup, _ := settings.Get(protocol.SettingCleanup)
+	var texts []string
+	for _, id := range []protocol.SettingID{protocol.SettingCleanup, protocol.SettingRetention, protocol.SettingRetentionBytes, protocol.SettingTTL} {
+		if value, _ := settings.Get(id); value != 0 && settingrules.Applies(protocol.Cleanup(cleanup), id) {
+			texts = append(texts, id.Spec().Name+"="+verb.SettingText(id.Spec(), value))
+		}
+	}
+	return strings.Join(texts, " ")
 }
 
 // mayLackDenyRules reports whether a replay has created the destination and copied nothing. The broker adds the deny

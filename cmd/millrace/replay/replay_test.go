@@ -580,6 +580,7 @@ func TestANewDestinationHasTheSettingsOfItsSource(t *testing.T) {
 		got := talk(t.Context(), b, "t", "--into", "u")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Contains(t, got.stdout, "left out 1 delayed message")
+		require.Contains(t, got.stderr, "created topic u with cleanup=compact\n")
 		require.Equal(t, want, settings("u"))
 
 		must(t, b, "t", "--into", "history", "--include-deleted")
