@@ -60,12 +60,23 @@ func (c *Client) completeTopic(ctx context.Context, info protocol.TopicInfo, dec
 	}
 	change := settingrules.CompleteTopic(info.Settings, declared, defaults)
 	if settingrules.ChangesTopic(info.Settings, change) {
-		if info, err = c.AlterTopic(ctx, info.Name, change); err != nil {
+		if info, err = c.alterAsDeclared(ctx, info.Name, change); err != nil {
 			return info, err
 		}
 	}
 	c.warnOfKept(settingrules.KeptInTopic(info.Settings, declared, defaults), "topic", info.Name)
 	return info, nil
+}
+
+// alterAsDeclared is AlterTopic by the rule of settingrules.AlterAsDeclared.
+func (c *Client) alterAsDeclared(ctx context.Context, topic string, change protocol.TopicSettings) (protocol.TopicInfo, error) {
+	info, warning, err := settingrules.AlterAsDeclared(change, func(s protocol.TopicSettings) (protocol.TopicInfo, error) {
+		return c.AlterTopic(ctx, topic, s)
+	})
+	if warning != "" {
+		c.peer.Log.Warn(warning, "topic", topic)
+	}
+	return info, err
 }
 
 // declare creates the queue, or changes it to what its options say.

@@ -39,7 +39,8 @@ func TopicSettings(opts ...TopicOption) (protocol.TopicSettings, error) {
 }
 
 // EnsureTopic creates a topic, or changes the named settings of one that exists. Every instance of a program can call
-// it at start. See TopicRevision and TopicComplete for the other settings.
+// it at start. See TopicRevision and TopicComplete for the other settings. If the backlog of a group or queue
+// keeps the topic from gaining partitions, it changes the rest and logs a warning.
 func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOption) (protocol.TopicInfo, error) {
 	named := slices.DeleteFunc(slices.Clone(opts), func(o TopicOption) bool { return o.complete })
 	complete := len(named) < len(opts)
@@ -59,7 +60,7 @@ func (c *Client) EnsureTopic(ctx context.Context, name string, opts ...TopicOpti
 		return c.completeTopic(ctx, info, settings)
 	}
 	if differs {
-		return c.AlterTopic(ctx, name, settings)
+		return c.alterAsDeclared(ctx, name, settings)
 	}
 	return info, nil
 }

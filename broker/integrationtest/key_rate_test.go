@@ -56,7 +56,7 @@ func TestKeyRateCanBeChanged(t *testing.T) {
 		testenv.Sleep(2 * time.Second)
 		require.EqualValues(t, 2, started.Load())
 
-		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(2))
+		_, err := c.AlterTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 		require.ErrorContains(t, err, "the setting key_rate would not hold")
 
 		jobQueue(t, c, 0, client.KeyRate(0, 0))

@@ -11,12 +11,21 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
+func requireKeysMove(t *testing.T, c *client.Client) {
+	t.Helper()
+	info, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
+	require.NoError(t, err)
+	require.Len(t, info.Partitions, manyPartitions+1)
+}
+
 // requireKeysStay checks that every way to move the keys of the topic is refused for a reason.
 func requireKeysStay(t *testing.T, c *client.Client, reason string) {
 	t.Helper()
 	more := client.TopicPartitions(manyPartitions + 1)
 	for _, change := range [][]client.TopicOption{{more}, {more, client.TopicIDWindow(0)}, {client.TopicKeyHash(protocol.KeyHashCRC32)}} {
-		_, err := c.EnsureTopic(t.Context(), "jobs", change...)
+		settings, err := client.TopicSettings(change...)
+		require.NoError(t, err)
+		_, err = c.AlterTopic(t.Context(), "jobs", settings)
 		require.ErrorIs(t, err, protocol.BadRequest)
 		require.ErrorContains(t, err, reason)
 	}
@@ -45,8 +54,7 @@ func TestKeysMoveOnlyAfterAQueueThatRelatesThemHasDrained(t *testing.T) {
 				requireKeysStay(t, c, "waits for delayed jobs")
 
 				testenv.Sleep(7 * time.Second)
-				_, err = c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
-				require.NoError(t, err)
+				requireKeysMove(t, c)
 			})
 		})
 	}
@@ -67,8 +75,7 @@ func TestTheKeysOfACompactedTopicDoNotMove(t *testing.T) {
 func TestKeysMoveUnderAQueueThatIgnoresThem(t *testing.T) {
 	onManyPartitions(t, func(t *testing.T, c *client.Client) {
 		jobQueue(t, c, 10, client.Fair())
-		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
-		require.NoError(t, err)
+		requireKeysMove(t, c)
 	})
 }
 
@@ -80,8 +87,7 @@ func TestKeysMoveOnlyAfterGroupsHaveReadThem(t *testing.T) {
 
 		seekGroup(t, c, protocol.End)
 		jobQueue(t, c, 500) // it publishes messages without keys
-		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(manyPartitions+1))
-		require.NoError(t, err)
+		requireKeysMove(t, c)
 	})
 }
 
@@ -101,6 +107,26 @@ func TestKeysMoveIfTheCallerGivesUpTheirOrder(t *testing.T) {
 		info, err := c.AlterTopicAllowingReorder(t.Context(), "jobs", more)
 		require.NoError(t, err)
 		require.Len(t, info.Partitions, manyPartitions+1)
+	})
+}
+
+func TestABacklogDoesNotKeepAProgramFromDeclaringItsTopic(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		declare := func(maxIDs int, more ...client.TopicOption) {
+			options := append(more, client.TopicPartitions(manyPartitions+1), client.TopicMaxIDs(maxIDs))
+			info, err := c.EnsureTopic(t.Context(), "jobs", options...)
+			require.NoError(t, err)
+			require.Len(t, info.Partitions, manyPartitions)
+			applied, _ := info.Settings.Get(protocol.SettingMaxIDs)
+			require.EqualValues(t, maxIDs, applied)
+		}
+		publishTo(t, c, 0, 5, 3)
+		seekGroup(t, c, protocol.Start)
+		declare(777)
+
+		seekGroup(t, c, protocol.End)
+		jobQueue(t, c, 0, client.Ordered())
+		declare(888, client.TopicRevision(1))
 	})
 }
 

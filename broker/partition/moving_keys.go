@@ -140,7 +140,7 @@ func (p *Core) checkDrained(generation uint32, after *catalog.Settings) error {
 	default:
 		return nil
 	}
-	return &protocol.Error{Code: protocol.BadRequest, Setting: "partitions",
+	return &protocol.Error{Code: protocol.BadRequest, Setting: settingrules.UnfinishedInQueue,
 		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while its queue %q %s, because the setting %s would not hold for a key that moves",
 			p.topic.Name(), q.spec.Name, obstacle, KeySetting(q.spec.Settings)),
 		Hint: fmt.Sprintf("stop publishing for at least %v, let the workers finish all jobs, and try again; %s", publishersStopped, p.reorderAdvice(after))}

@@ -66,3 +66,15 @@ func TestACompleteDeclarationThatChangesNothingNeedsNoRightToAlter(t *testing.T)
 		}
 	})
 }
+
+func TestOnlyADeclarationLeavesOutThePartitionsThatABacklogPrevents(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"ordered":true}}`)
+		a.ok("POST /v1/topics/t/messages", "job")
+		const more = `{"settings":{"partitions":2,"max_ids":777}`
+		a.do("PATCH /v1/topics/t", more+`}`).problem(400, "BAD_REQUEST", "has unfinished jobs")
+		a.ok("PATCH /v1/topics/t", more+`,"complete":false}`).has("settings.partitions", "1").has("settings.max_ids", "777")
+		a.ok("PATCH /v1/topics/t", more+`,"allow_reorder":true}`).has("settings.partitions", "2")
+	})
+}

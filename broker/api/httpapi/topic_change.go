@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"cmp"
+
 	"github.com/millrace-mq/millrace/broker/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -12,7 +14,7 @@ type alterTopicInput struct {
 	Complete *bool    `json:"complete" doc:"The default is true if the settings name a revision; the revision in force resets nothing. Other settings return to the broker's defaults, except where that would remove or move messages. This needs the right describe, and alter only if something changes."`
 	Preview  bool     `query:"preview" json:"preview" doc:"Validate the settings and report the removal, without changing anything. This needs the right describe."`
 
-	AllowReorder bool `json:"allow_reorder" doc:"Add partitions or change key_hash even if a group or queue could then get the messages of a key out of order."`
+	AllowReorder bool `json:"allow_reorder" doc:"Add partitions or change key_hash even if a group or queue could then get the messages of a key out of order. Otherwise that is refused, or left out with a warning if the request has a revision or the field complete."`
 }
 
 type removal struct {
@@ -57,22 +59,32 @@ func alterTopic(a admin, in *alterTopicInput) (topic, error) {
 	if described {
 		removed = removalOf(a, &before, changes)
 	}
-	info := before
+	info, keptKeys := before, ""
 	if unchanged := complete && described && !settingrules.ChangesTopic(before.Settings, changes); !unchanged {
 		defer a.sessions.TopicsChanged()
-		alter := a.AlterTopic
-		if in.AllowReorder {
-			alter = a.AlterTopicAllowingReorder
-		}
-		if info, err = alter(a.ctx, in.Topic, changes); err != nil {
+		if info, keptKeys, err = in.apply(a, changes); err != nil {
 			return topic{}, err
 		}
 	}
 	after, err := topicOf(info, nil)
 	after.Removal = removed
 	after.Kept = manage.KeptInTopic(a.ctx, a.Client, &info, declared)
-	after.Warning = settingrules.RequireMatchWarning(a.ctx, a.Client, in.Topic, changes)
+	after.Warning = cmp.Or(keptKeys, settingrules.RequireMatchWarning(a.ctx, a.Client, in.Topic, changes))
 	return after, err
+}
+
+// apply makes the changes. The client libraries send complete, true or false, with every declaration.
+func (in *alterTopicInput) apply(a admin, changes protocol.TopicSettings) (info protocol.TopicInfo, warning string, err error) {
+	alter := func(s protocol.TopicSettings) (protocol.TopicInfo, error) { return a.AlterTopic(a.ctx, in.Topic, s) }
+	switch isDeclaration := in.Complete != nil || settingrules.HasRevision(changes); {
+	case in.AllowReorder:
+		info, err = a.AlterTopicAllowingReorder(a.ctx, in.Topic, changes)
+	case isDeclaration:
+		info, warning, err = settingrules.AlterAsDeclared(changes, alter)
+	default:
+		info, err = alter(changes)
+	}
+	return info, warning, err
 }
 
 // previewTopicChange returns the topic as it is, with what the changes would remove.

@@ -278,7 +278,7 @@ class Queues:
             denied = error.code == "DENIED"
             if denied and queue not in self._topic_settings:  # the topic is left to its operator
                 return
-            # A topic with busy keys may refuse more partitions, and few workers have the right to store a revision.
+            # A topic may refuse another number of partitions, and few workers have the right to store a revision.
             optional = ("partitions", "revision") if denied else ("partitions",)
             required = {name: value for name, value in settings.items() if name not in optional}
             if error.retriable or required == settings:
@@ -287,6 +287,8 @@ class Queues:
             if str(settings.get("partitions", partitions)) != str(partitions):
                 log.warning("the topic %s keeps its %d partitions: %s", topic, partitions, error)
             return
+        if warning := answer.get("warning"):
+            log.warning("the topic %s: %s", topic, warning)
         if complete:
             warn_of_kept(f"the topic {topic}", answer)
 
