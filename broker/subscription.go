@@ -473,56 +473,27 @@ func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscriptio
 // dropIdle removes the queues that have had no consumer for their disconnect timeout. Paused queues are kept.
 // Maintenance calls it, so a failure is only reported to health and the log, and the next round tries again.
 func (t *Topic) dropIdle(ctx context.Context) {
-	var names []string
-	t.eachIdle(ctx, func(s *subscription) {
-		names = append(names, s.name)
-	})
-	if len(names) == 0 {
-		return
-	}
-	report := func(name string, err error) {
-		t.broker.rt.Maintenance.Note(health.IdleSubscriptions, health.Place{Topic: t.name}, err)
-		if err != nil {
-			t.broker.log.Error("cannot remove an idle queue", "topic", t.name, "subscription", name, "error", err)
-		}
-	}
-	// The ends are stored outside an edit, so the queues are then examined again: a consumer may have come meanwhile.
-	noted := make(map[string]bool)
-	for _, name := range names {
-		switch err := t.noteRemoval(ctx, name); {
-		case err == nil:
-			noted[name] = true
-		case !errors.Is(err, protocol.UnknownSubscription): // a client may have removed it
-			report(name, err)
-		}
-	}
-	t.eachIdle(ctx, func(s *subscription) {
-		if noted[s.name] {
-			report(s.name, t.broker.catalog.dropSubscription(ctx, t, s))
-		}
-	})
-}
-
-// eachIdle calls visit, within an edit, for each queue that dropIdle should remove. It stops if it cannot tell.
-func (t *Topic) eachIdle(ctx context.Context, visit func(*subscription)) {
 	c := t.broker.catalog
-	examine := func() error {
+	drop := func() error {
 		for s := range c.subscriptions(t) {
 			limit := catalog.Millis(s.spec.Settings.Get(protocol.SettingDisconnectTimeout))
 			if limit == 0 || s.spec.Settings.Paused() {
 				continue
 			}
-			idle, err := c.idle(ctx, t, s, limit)
-			if err != nil {
+			if idle, err := c.idle(ctx, t, s, limit); err != nil {
 				return err
+			} else if !idle {
+				continue
 			}
-			if idle {
-				visit(s)
+			err := c.dropSubscription(ctx, t, s)
+			t.broker.rt.Maintenance.Note(health.IdleSubscriptions, health.Place{Topic: t.name}, err)
+			if err != nil {
+				t.broker.log.Error("cannot remove an idle queue", "topic", t.name, "subscription", s.name, "error", err)
 			}
 		}
 		return nil
 	}
-	_ = c.edit(t, examine, nil) // the next round tries again
+	_ = c.edit(t, drop, nil) // the next round tries again
 }
 
 // idle reports whether s has had no consumer for limit. The first test is cheap, and spares most calls the count of

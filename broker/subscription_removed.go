@@ -18,6 +18,8 @@ import (
 // Workers and publishers create a missing queue, so one that is removed often comes back. It must not run its finished
 // jobs again, so a label of the topic remembers when it was removed, and its successor starts at that time. Offsets
 // would not fit a label if the topic has many partitions, and after a restore they could lie beyond the log's end.
+//
+// A removal after disconnect_timeout is not remembered: nobody has agreed to give up that queue's backlog.
 
 const (
 	removedLabel     = "queue.removed." // followed by the queue's name; the value is in ns since 1970
@@ -93,11 +95,14 @@ func (t *Topic) removedQueues() map[string]uint64 {
 	return times
 }
 
-// startOf returns where a new queue starts. The oldest message is the default, which the end of a removed queue of the
-// same name replaces.
+// startOf returns where a new queue starts. Unless its request names a start, that is the end of a removed queue of the
+// same name, or else the oldest message.
 func (t *Topic) startOf(spec *protocol.SubscriptionSpec) protocol.Position {
-	if at, wasRemoved := t.removedQueues()[spec.Name]; wasRemoved && spec.From.Kind == protocol.PositionStart {
+	if spec.From.Kind != protocol.PositionStart {
+		return spec.From
+	}
+	if at, wasRemoved := t.removedQueues()[spec.Name]; wasRemoved && !settingrules.NamesStart(spec) {
 		return protocol.Position{Kind: protocol.PositionTime, Value: at}
 	}
-	return spec.From
+	return protocol.Start
 }

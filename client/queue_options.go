@@ -132,12 +132,12 @@ func Subscriber() QueueOption {
 }
 
 // BeginAt sets where a new subscription starts, resolved once in each partition. The default is
-// protocol.Start.
+// protocol.Start, or the end of a deleted subscription of the same name.
 //
 // [From] sets the start of a read, and [InitialPosition] that of a new group.
 func BeginAt(pos protocol.Position) QueueOption {
 	return func(c *queue.Config) error {
-		c.Spec.From = pos
+		c.Spec.From = settingrules.NamedStart(pos)
 		return nil
 	}
 }

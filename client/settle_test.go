@@ -107,7 +107,7 @@ func TestQueueConsumerGetsNewLeasesImmediatelyAfterLosingItsOwn(t *testing.T) {
 			require.NoError(t, err)
 		}
 		var asked time.Time
-		for d, err := range queue(t, c, client.BeginAt(protocol.Start), client.Prefetch(4), client.Visibility(time.Minute), client.AutoExtend(0)).Deliveries(t.Context()) {
+		for d, err := range queue(t, c, client.Prefetch(4), client.Visibility(time.Minute), client.AutoExtend(0)).Deliveries(t.Context()) {
 			require.NoError(t, err)
 			if asked.IsZero() {
 				synctest.Wait() // the others are here

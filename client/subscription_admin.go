@@ -12,7 +12,8 @@ import (
 )
 
 // CreateSubscription creates a subscription of a topic before any consumer starts. Omitted settings take
-// their defaults. It starts at spec.From, whose zero value is protocol.Start. With ifMissing, an existing
+// their defaults. It starts at spec.From, whose zero value is protocol.Start, and stands for the end of a deleted
+// subscription of that name if there was one. With ifMissing, an existing
 // subscription is returned unchanged. The result is as durable as the topic.
 func (c *Client) CreateSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec, ifMissing bool) (protocol.SubscriptionInfo, error) {
 	var flags uint16

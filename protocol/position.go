@@ -28,7 +28,7 @@ const (
 //wire:part
 type Position struct {
 	Kind  PositionKind `wire:"means=position kind"`
-	Value uint64       // offset, count or time, depending on kind; otherwise 0
+	Value uint64       // offset, count or time, depending on kind; otherwise 0, or 1 for a new queue that must start at the oldest message even if a namesake was deleted
 }
 
 // afterDecode is called by the generated decoder. It marks the message as malformed if the position is of an unknown

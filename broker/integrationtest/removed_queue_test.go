@@ -13,9 +13,9 @@ import (
 )
 
 // readyInNewQueue creates the queue q, and returns how many jobs it starts with.
-func readyInNewQueue(t *testing.T, c *client.Client, from protocol.Position) uint64 {
+func readyInNewQueue(t *testing.T, c *client.Client) uint64 {
 	t.Helper()
-	_, err := c.CreateSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q", From: from}, false)
+	_, err := c.CreateSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q"}, false)
 	require.NoError(t, err)
 	info, err := c.DescribeSubscription(t.Context(), "jobs", "q")
 	require.NoError(t, err)
@@ -39,12 +39,12 @@ func TestAWorkerOfARemovedQueueGetsOnlyLaterJobs(t *testing.T) {
 	})
 }
 
-func TestAQueueThatWasIdleContinuesWhereItWasRemoved(t *testing.T) {
+func TestAQueueThatWasRemovedAsIdleGetsItsBacklogAgain(t *testing.T) {
 	onManyPartitions(t, func(t *testing.T, c *client.Client) {
 		jobQueue(t, c, 5, client.DisconnectTimeout(time.Second))
 		testenv.Sleep(30 * time.Second)
 		publishTo(t, c, 0, 0, 1)
-		require.EqualValues(t, 1, readyInNewQueue(t, c, protocol.Start))
+		require.EqualValues(t, 6, readyInNewQueue(t, c))
 	})
 }
 
@@ -65,8 +65,12 @@ func TestATopicRemembersItsLatestRemovedQueuesAcrossARestart(t *testing.T) {
 		remove("q")
 		b.Restart(false)
 		c = b.Client()
-		require.Zero(t, readyInNewQueue(t, c, protocol.Start))
+		require.Zero(t, readyInNewQueue(t, c))
 		remove("q")
-		require.EqualValues(t, 5, readyInNewQueue(t, c, protocol.At(0)), "any other start is obeyed")
+		jobQueue(t, c, 0, client.BeginAt(protocol.Start))
+		info, err := c.DescribeSubscription(t.Context(), "jobs", "q")
+		require.NoError(t, err)
+		require.EqualValues(t, 5, info.Counts.Ready, "a named start is obeyed")
+		require.Equal(t, protocol.Start, info.Spec.From)
 	})
 }

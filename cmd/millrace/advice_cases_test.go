@@ -228,6 +228,9 @@ var queueAdvice = []adviceCase{
 		u.receives("t", "my q", "new")
 		u.confirms("queues rewind")
 		u.receives("t", "my q", "finished", "new")
+		testenv.Sleep(settle)
+		u.run("queues rm t 'my q' --yes", "queues create t 'my q' --from start")
+		u.receives("t", "my q", "finished", "new")
 	}},
 	{"or give up the order of the keys that move", func(u *user) {
 		u.run("queues create t q key_in_flight=1", "produce t reminder -k k --delay 30d")

@@ -37,10 +37,22 @@ func FullWarning(ctx context.Context, meter BacklogMeter, topic string, created 
 		created.Name, display.Count(b.Largest, "message"), topic, b.Partition, b.Share)
 }
 
-// SuccessorNotice tells the user if a queue starts where a removed one of its name has ended, although the request asked
-// for the oldest message. It is empty otherwise.
+// NamedStart returns the start of a new queue as a request carries it if the user has chosen it. protocol.Start is also
+// the zero value, so a value that positions of its kind do not otherwise use tells it from the default.
+func NamedStart(from protocol.Position) protocol.Position {
+	if from.Kind == protocol.PositionStart {
+		from.Value = 1
+	}
+	return from
+}
+
+// NamesStart reports whether the request for a new queue says where it starts.
+func NamesStart(spec *protocol.SubscriptionSpec) bool { return spec.From != protocol.Start }
+
+// SuccessorNotice tells the user if a queue starts where a removed one of its name has ended, because the request names
+// no start. It is empty otherwise.
 func SuccessorNotice(topic string, requested, created *protocol.SubscriptionSpec) string {
-	if requested.From.Kind != protocol.PositionStart || created.From.Kind != protocol.PositionTime {
+	if NamesStart(requested) || created.From.Kind != protocol.PositionTime {
 		return ""
 	}
 	return fmt.Sprintf("queue %s starts at %s, when an earlier queue of that name was removed; to run older messages again: millrace queues rewind %s %s --to start",

@@ -215,7 +215,7 @@ type createQueueInput struct {
 	topicPath
 	queueSettings
 	Name      string   `json:"name" required:"yes"`
-	From      position `json:"from" default:"start" doc:"The first message of the queue in each partition."`
+	From      position `json:"from" doc:"The first message of the queue in each partition. Default: start, or where a deleted queue of that name has ended."`
 	IfMissing bool     `json:"if_missing" doc:"Accept a queue that exists with these settings, or with a newer revision."`
 }
 
@@ -225,7 +225,9 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 	if err != nil {
 		return queue{}, err
 	}
-	spec.From = in.From.at(a.now())
+	if in.From.text != "" {
+		spec.From = settingrules.NamedStart(in.From.at(a.now()))
+	}
 	existed := false
 	if in.IfMissing {
 		_, err := a.DescribeSubscription(a.ctx, in.Topic, in.Name)

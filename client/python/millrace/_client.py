@@ -156,7 +156,7 @@ class Client:
         topic: str,
         queue: str,
         *,
-        start: Position = "start",
+        start: Position | None = None,
         dead_letter: str | None = None,
         match: str | None = None,
         revision: int | None = None,
@@ -165,6 +165,7 @@ class Client:
     ) -> int | None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10.
 
+        A new queue begins at `start`: by default the oldest message, or where a removed queue of that name has ended.
         `dead_letter` is the topic for dead jobs, or "-" to discard them.
         `match` is a filter, such as "type=order.refunded,payment.*", or "-" to remove it.
         `revision` numbers this declaration, from 1. If the queue has a higher number, nothing changes and a warning is

@@ -64,6 +64,7 @@ func (q *queueOptions) spec(o *consumeOptions, now time.Time) (s protocol.Subscr
 		if s.From, err = protocol.ParsePosition(o.from, now); err != nil {
 			return s, cli.Usagef("consume: --from: %w", err)
 		}
+		s.From = settingrules.NamedStart(s.From)
 	}
 	return s, nil
 }
@@ -74,8 +75,11 @@ func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.
 	if err != nil {
 		return nil, err
 	}
+	if settingrules.NamesStart(&spec) {
+		opts = append(opts, client.BeginAt(spec.From))
+	}
 	// Without --exec-limit, leases are extended for as long as a job takes.
-	opts = append(opts, client.BeginAt(spec.From), client.AutoExtend(cmp.Or(q.execLimit, math.MaxInt64)))
+	opts = append(opts, client.AutoExtend(cmp.Or(q.execLimit, math.MaxInt64)))
 	if o.exec != "" {
 		opts = append(opts, client.DrainTimeout(cmp.Or(o.drain, cli.Forever)))
 		opts = append(opts, client.CancelGrace(cli.Forever)) // a cancelled command is killed, and keeps its job until then

@@ -63,6 +63,7 @@ func (s *Set) readQueue(sec *section, found *problems) {
 		case keyStart:
 			q.start = e.value
 			q.spec.From, err = protocol.ParsePosition(e.value, time.Now())
+			q.spec.From = settingrules.NamedStart(q.spec.From)
 			return plain(err)
 		case keyPaused:
 			q.pause, err = readPause(e.value)

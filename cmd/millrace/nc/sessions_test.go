@@ -87,7 +87,7 @@ func sceneQueue(t *testing.T, addr string) {
 	for _, v := range []string{"ack", "dead", "release", "again"} {
 		produce(t, ctx, c, client.Message{Topic: "jobs", Value: []byte(v)})
 	}
-	q, err := c.Queue("jobs", "workers", client.BeginAt(protocol.Start), client.RetryBackoff(time.Millisecond, time.Millisecond), client.RetryJitter(0), client.Prefetch(1), client.NoDeadLetters(), client.Holder("scene"))
+	q, err := c.Queue("jobs", "workers", client.RetryBackoff(time.Millisecond, time.Millisecond), client.RetryJitter(0), client.Prefetch(1), client.NoDeadLetters(), client.Holder("scene"))
 	require.NoError(t, err)
 	left := map[string]int{"ack": 1, "again": 2, "dead": 1, "release": 2}
 	sum := 6

@@ -30,7 +30,7 @@ var Create = cli.Command{
 	Help: "# Settings\n" +
 		"Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace queues create emails mailer --visibility 1m " +
 		"max_attempts=10. Omitted settings take their defaults. The queue starts at the start of the topic, or at --from " +
-		"(millrace help positions), which is resolved once in each partition. Under the name of a removed queue, the start is where that one ended. Prints the queue as queues show does.\n" +
+		"(millrace help positions), which is resolved once in each partition. Under the name of a removed queue, the default is where that one ended. Prints the queue as queues show does.\n" +
 		verb.MatchHelp,
 	Prepare: `millrace topics create emails`,
 	Examples: "millrace queues create emails mailer --visibility 1m --max-attempts 10 # gets existing and new messages\n" +
@@ -50,6 +50,9 @@ var Create = cli.Command{
 			spec, err := o.spec("queues create", c)
 			if err != nil {
 				return err
+			}
+			if cli.Given(fs, "from") {
+				spec.From = settingrules.NamedStart(spec.From)
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				_, before := cl.DescribeSubscription(ctx, c.Args[0], c.Args[1])
