@@ -30,8 +30,7 @@ func (t *Topic) metadata() *meta.Topic {
 	mt := &meta.Topic{Name: t.name, ID: t.id, Settings: t.Settings().List(), Epochs: t.epochs, Origins: t.originList(), Labels: t.liveLabels(), Schemas: t.schemas()}
 	mt.GrownAt = t.Settings().GrownAt
 	for _, p := range t.Partitions() {
-		_, _, newest := p.Subscriptions()
-		mt.Generation = max(mt.Generation, newest)
+		mt.Generation = max(mt.Generation, p.NewestGeneration())
 		mt.Partitions = append(mt.Partitions, meta.Partition{Epoch: p.PartLog().Epoch()})
 	}
 	for _, s := range t.subs.byName {

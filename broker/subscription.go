@@ -220,8 +220,7 @@ func (b standalone) createSubscription(ctx context.Context, t *Topic, full proto
 	s := &subscription{name: full.Name, created: uint64(b.Now()), spec: full}
 	// The queue's generation must be above all that any partition has seen.
 	for _, p := range t.Partitions() {
-		_, _, newest := p.Subscriptions()
-		s.generation = max(s.generation, newest+1)
+		s.generation = max(s.generation, p.NewestGeneration()+1)
 	}
 	s.used.Store(b.Steady())
 	starts := make(map[*Partition]uint64)

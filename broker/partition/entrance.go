@@ -82,12 +82,7 @@ func (st *state) findQueue(id queueID) *queueState {
 	if id.generation != 0 {
 		return st.queues[id.generation]
 	}
-	for _, q := range st.queues {
-		if q.spec.Name == id.name {
-			return q
-		}
-	}
-	return nil
+	return st.queues[st.generations[id.name]]
 }
 
 // openedQueue is a queue that a request has waited for. It holds no lock, so a request may lock it for each of its steps.

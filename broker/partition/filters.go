@@ -34,15 +34,22 @@ func (p filterHost) OpenAvailableForChange() (filters.Locked, error) {
 func (st *state) FilteredQueues() iter.Seq[filters.Queue] {
 	return func(yield func(filters.Queue) bool) {
 		for _, q := range st.queues {
-			if !q.filter.Active() || q.backfill != nil {
-				continue
-			}
-			if !yield(q.forScanner()) {
+			if q.needsScanner() && !yield(q.forScanner()) {
 				return
 			}
 		}
 	}
 }
+
+func (st *state) FilteredQueue(s filters.Selector) (filters.Queue, bool) {
+	q := st.findQueue(queueID{generation: s.Generation, name: s.Name})
+	if q == nil || !q.needsScanner() {
+		return filters.Queue{}, false
+	}
+	return q.forScanner(), true
+}
+
+func (q *queueState) needsScanner() bool { return q.filter.Active() && q.backfill == nil }
 
 // forScanner describes the queue to package filters, which compares messages with its pattern. The description includes
 // the redriven copies of the queue's steps, which pass whatever the pattern says.

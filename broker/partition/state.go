@@ -39,29 +39,30 @@ type state struct {
 	outcomes *env.Outcomes   // of all partitions
 	meters   *metrics.Meters // may be nil
 
-	queues     map[uint32]*queueState // by generation
-	newest     uint32                 // highest generation that this log has seen
-	delays     delays.Queue
-	cron       recurring.State
-	ids        *ids.Window
-	leaderAcks leaderack.Logged
-	letterPair deadLetterPair
-	expires    bool                  // a message with an expiry was seen
-	frames     *storage.FrameReader  // created on first use
-	readError  error                 // see queueState.messageReads
-	steps      int                   // how much more a lease may read under the lock; see queueState.messageReads
-	record     protocol.SettleRecord // decisions of the queues that encodeDecisions has not encoded yet
-	piece      protocol.SettleRecord // scratch: as much of record as fits in one frame
-	now        int64                 // ns since 1970, when the lock was taken
-	resumed    int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
-	offset     int64                 // wall clock minus monotonic clock at the last clock step, ns
-	body       []byte                // scratch: the body of a record
-	leases     protocol.LeaseRecord
-	dying      bool   // out marks messages for dead-lettering
-	out        []byte // control records for the next append
-	runs       []storage.Entry
-	saved      checkpoint.Saved
-	trim       protocol.TrimRecord // the last one
+	queues      map[uint32]*queueState // by generation
+	generations map[string]uint32      // of the newest queue with each name
+	newest      uint32                 // highest generation that this log has seen
+	delays      delays.Queue
+	cron        recurring.State
+	ids         *ids.Window
+	leaderAcks  leaderack.Logged
+	letterPair  deadLetterPair
+	expires     bool                  // a message with an expiry was seen
+	frames      *storage.FrameReader  // created on first use
+	readError   error                 // see queueState.messageReads
+	steps       int                   // how much more a lease may read under the lock; see queueState.messageReads
+	record      protocol.SettleRecord // decisions of the queues that encodeDecisions has not encoded yet
+	piece       protocol.SettleRecord // scratch: as much of record as fits in one frame
+	now         int64                 // ns since 1970, when the lock was taken
+	resumed     int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
+	offset      int64                 // wall clock minus monotonic clock at the last clock step, ns
+	body        []byte                // scratch: the body of a record
+	leases      protocol.LeaseRecord
+	dying       bool   // out marks messages for dead-lettering
+	out         []byte // control records for the next append
+	runs        []storage.Entry
+	saved       checkpoint.Saved
+	trim        protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
 	traces   traces.Index

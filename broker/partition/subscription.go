@@ -10,7 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/match"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -28,7 +30,12 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
 	}
 	index, changed, removed, err := st.appendSubscription(r)
-	st.UnlockAll()
+	if changed != nil && err == nil { // the topic may have a thousand others, which are as before
+		st.measureSmallState()
+		st.unlock(changed)
+	} else {
+		st.UnlockAll()
+	}
 	if r.Action == protocol.SubscriptionCreated {
 		p.compaction.QueueCreated()
 	}
@@ -58,7 +65,9 @@ func (st *state) appendSubscription(r *protocol.SubscriptionRecord) (index uint6
 		changed.extend(log.Visible().Offset) // first, so that older messages do not count as published
 		changed.meter.Restart(changed.counts(), st.now)
 	}
-	st.findDeadLetterPair()
+	if name := r.Spec.Name; removed != nil || name == settingrules.DeadLetterQueue || name == jobwire.SQSSubscription {
+		st.findDeadLetterPair()
+	}
 	if changed != nil {
 		changed.extend(log.Visible().Offset) // its filter may have been removed
 		changed.startScanner()
@@ -81,6 +90,9 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		if q != nil {
 			q.removed = true
 			delete(st.queues, r.Generation)
+			if st.generations[q.spec.Name] == r.Generation {
+				delete(st.generations, q.spec.Name)
+			}
 			st.priorities.Remove(q.machine)
 			q.reportMemory()
 		}
@@ -147,6 +159,10 @@ func (st *state) newQueue(r *protocol.SubscriptionRecord) *queueState {
 	if st.queues == nil {
 		st.queues = make(map[uint32]*queueState)
 	}
+	if st.generations == nil {
+		st.generations = make(map[string]uint32)
+	}
+	st.generations[r.Spec.Name] = max(st.generations[r.Spec.Name], r.Generation)
 	return q
 }
 
@@ -234,6 +250,13 @@ func (p *Core) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, rem
 		live[g] = q.record()
 	}
 	return live, slices.Clone(st.removed), st.newest
+}
+
+// NewestGeneration returns the last result of Subscriptions, in constant time.
+func (p *Core) NewestGeneration() uint32 {
+	st := p.lockState()
+	defer st.Unlock()
+	return st.newest
 }
 
 // record returns a SUBSCRIPTION record that would create the queue with its present definition. Checkpoints store a

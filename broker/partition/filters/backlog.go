@@ -88,13 +88,13 @@ func (s *Scanner) planBacklog(queue Selector) (step *BacklogStep, end uint64, er
 		return nil, 0, err
 	}
 	defer st.Unlock()
-	for q := range st.FilteredQueues() {
-		if !queue.selects(q) || !q.Backlog.Pending() || st.FilterOutdated(q.Generation) {
-			continue
-		}
-		if from, end, due := st.NextInBacklog(q.Generation); due {
-			return NewBacklogStep(q, from), end, nil
-		}
+	q, found := st.FilteredQueue(queue)
+	if !found || !q.Backlog.Pending() || st.FilterOutdated(q.Generation) {
+		return nil, 0, nil
 	}
-	return nil, 0, nil
+	from, end, due := st.NextInBacklog(q.Generation)
+	if !due {
+		return nil, 0, nil
+	}
+	return NewBacklogStep(q, from), end, nil
 }

@@ -53,6 +53,8 @@ type Host interface {
 type Locked interface {
 	// FilteredQueues yields the queues that have a pattern and may take messages.
 	FilteredQueues() iter.Seq[Queue]
+	// FilteredQueue returns the selected queue if it is one of those.
+	FilteredQueue(Selector) (q Queue, found bool)
 	// FilterOf returns nil if the queue was removed.
 	FilterOf(generation uint32) *Filter
 	// FilterOutdated reports whether the cluster's metadata may have another filter for an existing queue than the log.
@@ -149,15 +151,11 @@ func (s *Scanner) planFor(queue Selector, end uint64) (scans []scan, stable uint
 	}
 	defer st.Unlock()
 	stable = s.tracker.Stable().Offset
-	for q := range st.FilteredQueues() {
-		if queue.selects(q) && q.Filter.examined < min(end, stable) {
-			scans = append(scans, newScan(st, q))
-			break
-		}
-	}
-	if len(scans) == 0 {
+	selected, found := st.FilteredQueue(queue)
+	if !found || selected.Filter.examined >= min(end, stable) {
 		return nil, 0, nil
 	}
+	scans = append(scans, newScan(st, selected))
 	for q := range st.FilteredQueues() {
 		isAhead := q.Generation != scans[0].generation && q.Filter.scanned >= scans[0].from
 		if isAhead && !st.FilterOutdated(q.Generation) {
@@ -303,19 +301,17 @@ func (c *scan) applyTo(st Locked, f *Filter, stable uint64, recordAll bool) (cha
 	return isDue || hasOlder || wasCatchingUp != f.CatchingUp()
 }
 
-// Selector chooses one queue.
+// Selector chooses one queue: by its generation, or by its name if that is 0.
 type Selector struct {
-	name       string
-	generation uint32
+	Name       string
+	Generation uint32
 }
 
 // Named selects a queue by its name.
-func Named(name string) Selector { return Selector{name: name} }
+func Named(name string) Selector { return Selector{Name: name} }
 
 // Numbered selects a queue by its generation.
-func Numbered(generation uint32) Selector { return Selector{generation: generation} }
-
-func (s Selector) selects(q Queue) bool { return q.Name == s.name || q.Generation == s.generation }
+func Numbered(generation uint32) Selector { return Selector{Generation: generation} }
 
 // stepFor reads and applies one step for a queue in the caller's goroutine, also for other queues that can share the
 // read. done is true if the queue needed none, because it has examined the messages before end. With recordAll, even a
