@@ -27,7 +27,7 @@ func queueOfLetter(letter *Record) string {
 }
 
 // addressee is the queue or group that a copy is meant for. The broker either gives it the copy or refuses
-// that, so the checks in this file only serve dry runs and advice. The zero value names no queue.
+// that, whatever this file has found out. The zero value names no queue.
 type addressee struct {
 	mark protocol.RedriveMark
 	name string
@@ -98,6 +98,11 @@ func (r *redrive) addressee(ctx context.Context, m *Message, letter *Record) (ad
 	if errors.Is(q.err, protocol.UnknownSubscription) {
 		return addressee{}, queueGone(m.Topic, name)
 	}
+	// A copy bypasses the filter, on which the queue's workers rely. The steps of its flows never had to match.
+	if !q.accepts(m) && !r.returnsToFlow(letter) {
+		return addressee{}, &protocol.Error{Code: protocol.BadRequest, Hint: "correct the filter, or drop the letter",
+			Detail: fmt.Sprintf("the filter of queue %s of %s excludes this job", name, m.Topic)}
+	}
 	return addressee{mark: protocol.MarkOnlyName, name: name}, nil
 }
 
@@ -118,7 +123,7 @@ func (r *redrive) addresseeInto(m *Message, letter *Record) (addressee, error) {
 	}
 	return addressee{}, &protocol.Error{Code: protocol.BadRequest,
 		Detail: fmt.Sprintf("the filter of every queue of %s would keep this job out", m.Topic),
-		Hint:   "give a queue a filter that matches it, or leave out --into to return it to the queue that failed it"}
+		Hint:   "give a queue a filter that matches it, or choose another topic"}
 }
 
 // queueGone is the error for a letter whose queue does not exist.

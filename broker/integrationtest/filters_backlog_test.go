@@ -78,15 +78,35 @@ func TestAConfirmedFilterDiscardsTheBacklog(t *testing.T) {
 	})
 }
 
-func TestAQueueWithoutDeadLettersKeepsTheJobsThatANewFilterExcludes(t *testing.T) {
+func TestAQueueWithoutDeadLettersDeliversNoJobThatANewFilterExcludes(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
 		s.queue(client.DeadLetters(protocol.NoDeadLetter))
 		s.sendEvents("waiting")
 		s.queue(client.Match("type=a"))
 		interrupt()
-		s.queue(client.Match("type=a"), client.MaxAttempts(9))
-		s.sendEvents("later", "a")
-		require.Equal(s, []string{"waiting", "a"}, s.received())
+		s.sendEvents("a")
+		require.Equal(s, []string{"a"}, s.received())
+		require.EqualValues(s, 1, s.counts().Dead)
+	})
+}
+
+func TestFilteringTheBacklogDiscardsTheJobsThatWaitForTheirLetters(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		q := s.queue()
+		s.sendEvents("failed")
+		release := s.Nodes[0].Broker.Runtime().DeadLetters.Hold()
+		s.handle(q, 1, func(d *client.Delivery) error { return d.Dead(s.Context(), "failed") })
+		s.sendEvents("other", "b", "a")
+		s.queue(client.Match("type=a"))
+		s.counts()
+		s.queue(client.Match("type=a,b"))
+
+		discarded, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
+		release()
+		require.NoError(s, err)
+		require.EqualValues(s, 1, discarded)
+		require.Equal(s, []string{"a"}, s.received())
+		require.Equal(s, []string{"failed", "b"}, s.values("t.dlq"))
 	})
 }
 

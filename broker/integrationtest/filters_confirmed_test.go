@@ -171,7 +171,8 @@ func TestAFilterWithTheMostValues(t *testing.T) {
 
 func TestFilteringTheBacklogOnRequest(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
-		q := s.queue(client.DeadLetters(protocol.NoDeadLetter))
+		q := s.queue()
+		require.NoError(s, s.cl.PauseSubscription(s.Context(), "t", "q"))
 		s.sendEvents(slices.Repeat([]string{"other", "a"}, 40)...) // for several steps
 		_, err := s.cl.FilterBacklog(s.Context(), "t", "q", false)
 		require.ErrorContains(s, err, "has no filter")

@@ -152,13 +152,18 @@ func TestSparseMatchesAreCutFromCompressedFrames(t *testing.T) {
 	})
 }
 
-func TestOnlyARedriveToOneQueueBypassesItsFilter(t *testing.T) {
+func TestALetterStaysWhileItsQueuesFilterExcludesIt(t *testing.T) {
 	onFlowSite(t, 1, client.Match("type=a"), func(s flowSite) {
 		s.enqueue("a", event("a"))
 		s.take("a", "a", dying)
 		s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b"))
 		_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Into: "a"})
-		require.ErrorContains(s, err, "leave out --into")
+		require.ErrorContains(s, err, "would keep this job out")
+		_, err = s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{})
+		require.ErrorContains(s, err, "the filter of queue q of a excludes this job")
+		require.Empty(s, s.drain("a"))
+
+		s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=a,b"))
 		stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{})
 		require.NoError(s, err)
 		require.EqualValues(s, 1, stats.Redriven)

@@ -353,12 +353,13 @@ func (s *previewSite) checkRedrive() {
 	s.redrove = true
 }
 
-func TestARewindKeepsWaitingJobsThatItsFilterDoesNotMatch(t *testing.T) {
+func TestARewindLosesNoWaitingJobThatItsFilterDoesNotMatch(t *testing.T) {
 	onCluster(t, nil, func(s *site) {
-		s.queue(client.DeadLetters(protocol.NoDeadLetter)) // so that a new filter leaves its jobs
+		s.queue()
 		s.sendEvents("b.done", "a")
 		s.received()
 		s.sendEvents("b.waiting")
+		require.NoError(s, s.cl.PauseSubscription(s.Context(), "t", "q")) // so that a new filter leaves its jobs
 		s.queue(client.Match("type=a"))
 		s.sendEvents("b.filtered")
 		testenv.Sleep(5 * time.Second)
@@ -367,6 +368,8 @@ func TestARewindKeepsWaitingJobsThatItsFilterDoesNotMatch(t *testing.T) {
 		s.rewind(protocol.Start)
 		s.failOver()
 		testenv.Sleep(10 * time.Second)
-		require.Equal(s, []string{"a", "b.waiting"}, s.received())
+		require.NoError(s, s.cl.ResumeSubscription(s.Context(), "t", "q"))
+		require.Equal(s, []string{"a"}, s.received())
+		require.Equal(s, []string{"b.waiting"}, s.values("t.dlq"))
 	})
 }

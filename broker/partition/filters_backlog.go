@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/binding"
@@ -17,7 +18,7 @@ import (
 )
 
 // This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. The filter may be
-// a mistake, so those that do not match become dead letters, and stay in a queue that keeps none.
+// a mistake, so those that do not match end like rejected jobs, as dead letters.
 //
 // Only a user's confirmation discards them. That takes the same FILTER records as for new messages, about ranges that the
 // queue already has, so statuses and traces need nothing else.
@@ -34,18 +35,21 @@ func (q *queueState) backlogIsDue() bool {
 	return base < end
 }
 
+// backlogWaits reports whether the scanner must leave the backlog alone for now. A paused queue delivers nothing, and its
+// operator may still correct the filter or discard the jobs.
+func (q *queueState) backlogWaits() bool {
+	return q.spec.Settings.Paused() || q.machine.DyingCount() >= maxDyingUnmatched
+}
+
 // NextInBacklog passes over the settled messages, so that they are not read at all.
 func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 	q := st.queues[generation]
 	q.extend(st.part.tracker.Stable().Offset)
 	base, end := q.backlog.Due(q.machine.End())
-	if base >= end || q.machine.DyingCount() >= maxDyingUnmatched {
+	if base >= end || q.backlogWaits() {
 		return 0, 0, false
 	}
-	from = end
-	if q.discardsUnmatched() || q.keepsLetters() {
-		from = q.firstUnsettled(base, end)
-	}
+	from = q.firstUnsettled(base, end)
 	q.backlog.Examined(base, from)
 	return from, end, true
 }
@@ -54,8 +58,6 @@ func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 func (q *queueState) discardsUnmatched() bool {
 	return q.part.topic.DiscardsBacklog(q.generation, q.spec.Match)
 }
-
-func (q *queueState) keepsLetters() bool { return q.spec.DeadLetter != protocol.NoDeadLetter }
 
 // firstUnsettled returns the first unsettled offset in [from, end), or end.
 func (q *queueState) firstUnsettled(from, end uint64) uint64 {
@@ -72,7 +74,7 @@ func (st *state) LogBacklog(generation uint32, step *filters.BacklogStep) (more 
 	case !q.canApply(step):
 	case q.discardsUnmatched():
 		q.discardUnmatched(step, q.examine(step))
-	case q.keepsLetters():
+	default:
 		q.deadLetterUnmatched(step, q.examine(step))
 	}
 	return q.backlogIsDue()
@@ -132,6 +134,20 @@ func (q *queueState) discardUnmatched(step *filters.BacklogStep, unmatched []uin
 	return filtered
 }
 
+// dyingUnmatched returns the jobs of a step that a filter has rejected, and that still do not match. Their letters are not
+// written yet, which on a full disk can last.
+func (q *queueState) dyingUnmatched(step *filters.BacklogStep) (offsets []uint64) {
+	decisions := step.Decisions()
+	for base, end := range q.machine.DyingFor(queue.ReasonRejected+reasonUnmatched, decisions.Base, decisions.End()) {
+		for offset := base; offset < end; offset++ {
+			if decisions.Filtered(offset) {
+				offsets = append(offsets, offset)
+			}
+		}
+	}
+	return offsets
+}
+
 // jobsIn returns the jobs in [from, to) that are ready or in a backoff, and those that are leased. Jobs that wait for
 // their dead letters are in neither list.
 func (q *queueState) jobsIn(from, to uint64) (waiting, running []uint64) {
@@ -153,7 +169,7 @@ func (q *queueState) jobsIn(from, to uint64) (waiting, running []uint64) {
 // them to the queue. It also lets the scanner go on after it has waited for dead letters.
 func (q *queueState) noteReturnedJobs(decisions []protocol.Settled) {
 	returned := q.backlog.NoteDecisions(decisions, q.machine.Floor())
-	if returned || q.backlogIsDue() && q.machine.DyingCount() < maxDyingUnmatched {
+	if returned || q.backlogIsDue() && !q.backlogWaits() {
 		q.startScanner()
 	}
 }
@@ -189,8 +205,9 @@ type backlogFilter struct {
 	done      Purged
 }
 
-// FilterBacklog discards a queue's waiting jobs that do not match its filter, within the scope of ctx. With preview it
-// only counts them. After an error, the result covers the steps that were appended.
+// FilterBacklog discards a queue's waiting jobs that do not match its filter, and those that wait for their letters for
+// that reason, within the scope of ctx. With preview it only counts them. After an error, the result covers the steps
+// that were appended.
 func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
@@ -250,12 +267,18 @@ func (b *backlogFilter) step(ctx context.Context) (more bool, err error) {
 	}
 	b.next = to
 	waiting, _ := q.jobsIn(step.Range())
-	if _, filtered := step.Record(waiting); b.preview || filtered == 0 {
+	dying := q.dyingUnmatched(step)
+	_, filtered := step.Record(waiting)
+	filtered += uint64(len(dying))
+	if b.preview || filtered == 0 {
 		st.Unlock()
 		b.done.Messages += filtered
 		return true, nil
 	}
-	filtered := q.discardUnmatched(step, q.examine(step))
+	q.discardUnmatched(step, q.examine(step))
+	for _, offset := range dying {
+		q.machine.PurgeDying(offset, &st.record)
+	}
 	index, ready, err := st.appendSettled(q)
 	st.unlock(q)
 	if err != nil {

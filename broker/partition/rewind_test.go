@@ -87,6 +87,7 @@ func rewindPastFilter(t *testing.T) *Core {
 	p.QueueInfo(1, map[uint64]int{}) // the queue takes the messages
 	change := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: 1,
 		Spec: protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter, Match: "type=a"}}
+	change.Spec.Settings = change.Spec.Settings.WithPaused(true) // so that the filter leaves the jobs
 	_, err := p.ApplySubscription(&change)
 	require.NoError(t, err)
 	done, err := p.Rewind(t.Context(), "q", protocol.At(1), false, 0)

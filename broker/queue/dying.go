@@ -194,6 +194,21 @@ func (q *Queue) DyingRanges() iter.Seq2[Dying, uint64] {
 	}
 }
 
+// DyingFor yields the ranges within [base, end) that are dying for a reason, in ascending order. The queue must not be used
+// until the iteration has ended.
+func (q *Queue) DyingFor(reason string, base, end uint64) iter.Seq2[uint64, uint64] {
+	return func(yield func(base, end uint64) bool) {
+		stop := min(end, q.end)
+		for b, next := q.nextWindow(base, stop, stateDying); b < stop; b, next = q.nextWindow(next, stop, stateDying) {
+			for _, p := range q.piecesIn(b, next, stateDying) {
+				if p.hold.dying.reason == reason && !yield(p.base, p.end) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // ResumeDying makes the waiting messages in a range from DyingRanges dying again, after a rewind. It is not logged.
 func (q *Queue) ResumeDying(first Dying, end uint64) {
 	var unused protocol.SettleRecord

@@ -36,3 +36,8 @@ func (q *Queue) Purge(end uint64, now int64, rec *protocol.SettleRecord) (purged
 	})
 	return purged
 }
+
+// PurgeDying settles a dying message without waiting for its dead letter. As in Purge, it counts as dead.
+func (q *Queue) PurgeDying(offset uint64, rec *protocol.SettleRecord) {
+	q.settleOne(offset, stateDying, protocol.Settled{Verb: protocol.SettledDead, Reason: ReasonPurged}, rec)
+}

@@ -37,10 +37,10 @@ type scene struct {
 	filtersLate bool // the queue gets a filter after it has taken the messages
 }
 
-// narrowFilter changes the filter of q. Without dead letters, it leaves the waiting jobs to BACKLOG_FILTER.
+// narrowFilter changes the filter of q while that is paused, which leaves the waiting jobs to BACKLOG_FILTER.
 func (s *scene) narrowFilter(filter string) {
-	spec := protocol.SubscriptionSpec{Name: "q", Match: filter, DeadLetter: protocol.NoDeadLetter}
-	must(s.admin.AlterSubscription(s.Context(), "t", spec))
+	require.NoError(s, s.admin.PauseSubscription(s.Context(), "t", "q"))
+	must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter}))
 }
 
 func must[T any](v T, err error) T {

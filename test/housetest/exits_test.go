@@ -26,7 +26,7 @@ var exitDeciders = []string{
 	// A limit of the queue.
 	"Expire", "expireAlike", "Trim",
 	// A confirmed removal. The setting latest uses Discard too.
-	"Cancel", "CancelRange", "Discard", "Purge",
+	"Cancel", "CancelRange", "Discard", "Purge", "PurgeDying",
 	// The queue owes the message no run.
 	"KeepOut", "settleSkips", "SkipRepeats",
 }
@@ -49,6 +49,7 @@ var exitCallers = map[string][]string{
 	"Cancel":      {"operator.go", "flows/cancel.go"},
 	"CancelRange": {"flows/cancel.go"},
 	"Discard":     {"operator.go", "flows/callbacks.go"}, // which publishes the callback again later
+	"PurgeDying":  {"filters_backlog.go"},
 	"Purge":       {"purge.go"},
 	// The queue owes the message no run. Skip is not listed, because it affects no message that the queue has taken.
 	"KeepOut":     {"filters.go"},

@@ -265,7 +265,8 @@ class Client:
     def filter_backlog(self, topic: str, queue: str, *, dry_run: bool = False) -> int:
         """Discards the waiting jobs that do not match the queue's filter, and returns their number.
 
-        A queue without dead letters keeps such jobs when its filter narrows. With `dry_run`, they are only counted.
+        They get no dead letters. Pause the queue before you narrow its filter, or they become dead letters first.
+        With `dry_run`, they are only counted.
         """
         request = Request("POST", topic_path(topic, "queues", queue, "filter-backlog"), {"dry_run": dry_run})
         return int(parse(self._session().http.send(request, idempotent=True).body)["filtered"])

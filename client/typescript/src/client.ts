@@ -236,8 +236,9 @@ export class Client {
   }
 
   /**
-   * Discards the waiting jobs that do not match the queue's filter, and returns their number. A queue without dead
-   * letters keeps such jobs when its filter narrows. With `dryRun`, they are only counted.
+   * Discards the waiting jobs that do not match the queue's filter, and returns their number. They get no dead
+   * letters. Pause the queue before you narrow its filter, or they become dead letters first.
+   * With `dryRun`, they are only counted.
    */
   async filterBacklog(topic: string, queue: string, { dryRun = false, signal, ...rest }: { dryRun?: boolean } & Abortable = {}): Promise<number> {
     refuseUnknown(rest);

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
@@ -124,10 +125,9 @@ func (w *backfill) createAndFilterBacklog(ctx context.Context, spec protocol.Sub
 	if err := w.createQueue(ctx, unfiltered); err != nil {
 		return err
 	}
-	if _, err := w.admin.AlterSubscription(ctx, w.topic, spec); err != nil {
+	if _, err := raw.Of(w.admin.Client).AlterAndDiscard(ctx, w.topic, spec, false); err != nil {
 		return err
 	}
-	// The queue keeps no dead letters, so the change has left its jobs.
 	filtered, err := w.admin.FilterBacklog(ctx, w.topic, spec.Name, false)
 	w.Note(w.admin.Name, "filters %d waiting jobs of queue %s, error %v", filtered, spec.Name, err)
 	if err != nil {
