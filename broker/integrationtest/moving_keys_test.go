@@ -1,6 +1,7 @@
 package integrationtest
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -58,6 +59,29 @@ func TestKeysMoveOnlyAfterAQueueThatRelatesThemHasDrained(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestKeysStayWhileACancelledJobIsRunning(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		q := jobQueue(t, c, 0, client.Ordered(), client.Visibility(time.Hour))
+		publishTo(t, c, 5, 5, 1)
+		finish := make(chan struct{})
+		startWorkers(t, q, 1, func(context.Context, *client.Delivery) error {
+			select {
+			case <-finish:
+			case <-t.Context().Done():
+			}
+			return nil
+		})
+		testenv.Sleep(6 * time.Second)
+		_, err := q.Cancel(t.Context(), client.JobAt(5, 0))
+		require.NoError(t, err)
+		requireKeysStay(t, c, "may still be running a cancelled job")
+
+		close(finish)
+		testenv.Sleep(time.Second)
+		requireKeysMove(t, c)
+	})
 }
 
 func TestTheKeysOfACompactedTopicDoNotMove(t *testing.T) {

@@ -133,6 +133,8 @@ func (p *Core) checkDrained(generation uint32, after *catalog.Settings) error {
 	switch {
 	case q.hasUnfinishedJobs():
 		obstacle = "has unfinished jobs"
+	case q.machine.KeepsKeys():
+		obstacle = "may still be running a cancelled job"
 	case st.delays.Len() > 0:
 		obstacle = "waits for delayed jobs"
 	case p.publishedSince(st.now - int64(publishersStopped)):

@@ -34,6 +34,9 @@ func (q *Queue) revoked() revocations {
 	return q.tracker.revoked
 }
 
+// KeepsKeys reports whether a message that has ended still keeps its key, because its handler may be running.
+func (q *Queue) KeepsKeys() bool { return q.revoked().keys > 0 }
+
 // keepKeys locks the keys of the leased messages p once more, just before those end and unlock them.
 func (o *keyTracker) keepKeys(p *piece) {
 	if o.limit == 0 {
