@@ -51,7 +51,7 @@ func TestUnreadablePartitionIsReportedAndDoesNotBlockGroups(t *testing.T) {
 		require.Regexp(t, `^LAG UNKNOWN - g: at most 3 records in the readable partitions.*, t/1 cannot be read: .*STORAGE_FAILED`, got.stdout)
 		require.Equal(t, cli.ExitCode(2), talk(b, "", "check", "lag", "g", "--crit", "3").code, "what is bad counts more than what is not known")
 
-		got = talk(b, "", "consume", "t", "-g", "g", "-n", "3")
+		got = talk(b, "", "consume", "t", "-g", "g", "-n", "3", "-q")
 		require.Equal(t, cli.ExitOK, got.code, got.stderr)
 		require.Equal(t, "0:7\n0:8\n0:9\n", got.stdout)
 		require.Contains(t, got.stderr, "group g continues without t/1: ")

@@ -134,7 +134,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 	}
 	// Report a loss of acknowledged messages now, because the error that is returned below would hide it.
 	if errors.Is(closeErr, protocol.LostSuffix) && (s.firstErr != nil || parent.Err() != nil) {
-		s.c.Notice("%v", closeErr)
+		s.c.Alert("%v", closeErr)
 	}
 	switch {
 	case s.firstErr != nil:

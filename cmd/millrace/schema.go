@@ -252,7 +252,7 @@ var schemaShowCommand = cli.Command{
 				}
 				verb.WarnIfStale(c, view)
 				if missing := view.Unavailable(s.Topic); len(missing) > 0 {
-					verb.Incomplete(c, "the violations leave out %s: %v", manage.PartitionsInWords(missing), view.Reason(s.Topic))
+					c.Alert("the violations leave out %s: %v", manage.PartitionsInWords(missing), view.Reason(s.Topic))
 				}
 				var indented bytes.Buffer
 				if err := json.Indent(&indented, s.Document, "", "  "); err != nil {

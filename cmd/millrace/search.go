@@ -65,7 +65,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 				continue
 			}
 			if search.HidesMessages(ctx, t.Name, n) {
-				c.Notice("%s/%d has an open transaction; the messages in and behind it are not searched", t.Name, n)
+				c.Alert("%s/%d has an open transaction; the messages in and behind it are not searched", t.Name, n)
 			}
 			matches, more, err := inPartition(n)
 			if errors.Is(err, protocol.Denied) {

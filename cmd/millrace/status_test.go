@@ -258,7 +258,10 @@ func TestLagCountsEveryPartitionOnEverySurface(t *testing.T) {
 			b.Restart(clean)
 			requireLag(t, b, 3, time.Hour)
 		}
-		require.Equal(t, 3, strings.Count(must(t, b, "", "consume", "t", "-g", "g", "--to", "end", "-q"), "\n"), "the lag is what the group then reads")
+		got := talk(b, "", "consume", "t", "-g", "g", "--to", "end", "-q")
+		require.Zero(t, got.code, got.stderr)
+		require.Equal(t, 3, strings.Count(got.stdout, "\n"), "the lag is what the group then reads")
+		require.Contains(t, got.stderr, "group g continues: ", "-q hides no loss")
 	})
 }
 

@@ -65,7 +65,7 @@ const defaultTimeout = 10 * time.Second
 func (c *Call) globals(fs *flag.FlagSet) {
 	fs.Var(&c.Output, "output", "output `FORM`: text, json or csv")
 	Alias(fs, "o", "output")
-	fs.BoolVar(&c.Quiet, "quiet", false, "no notices and no progress on stderr")
+	fs.BoolVar(&c.Quiet, "quiet", false, "no notices and no progress on stderr, except about lost or skipped messages")
 	Alias(fs, "q", "quiet")
 	fs.Var(&c.progress, "progress", "progress on stderr, `MODE`: auto, never or json")
 }
@@ -101,6 +101,11 @@ func (c *Call) Patience() time.Duration {
 // Notice prints a line on stderr, unless -q is set.
 func (c *Call) Notice(format string, args ...any) {
 	if !c.Quiet {
-		fmt.Fprintln(c.Stderr, display.Escape(fmt.Sprintf(format, args...)))
+		c.Alert(format, args...)
 	}
+}
+
+// Alert is Notice for what -q must not hide: messages that are lost or skipped, and results that are incomplete.
+func (c *Call) Alert(format string, args ...any) {
+	fmt.Fprintln(c.Stderr, display.Escape(fmt.Sprintf(format, args...)))
 }

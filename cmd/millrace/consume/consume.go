@@ -339,7 +339,7 @@ func (r *consumption) read(parent context.Context, cl *client.Client, state *par
 		}
 		if damage, ok := errors.AsType[*client.CorruptError](err); ok && r.o.skipCorrupt {
 			r.damages++
-			r.c.Notice("skipped: %v", damage)
+			r.c.Alert("skipped: %v", damage)
 			err = nil
 		}
 		if err != nil {

@@ -194,7 +194,7 @@ func (m *groupConsumer) positions(ctx context.Context, topic string, partitions 
 		at, err := m.client.Committed(ctx, m.o.group.name, topic, n)
 		switch {
 		case errors.Is(err, protocol.StorageFailed):
-			m.c.Notice("group %s continues without %s/%d: %v", m.o.group.name, topic, n, err)
+			m.c.Alert("group %s continues without %s/%d: %v", m.o.group.name, topic, n, err)
 		case err != nil:
 			return nil, err
 		}
@@ -276,13 +276,13 @@ func (m *groupConsumer) run(parent context.Context) error {
 		silence.stop()
 		// Records that the log no longer has are reported, but end nothing.
 		if removed, ok := errors.AsType[*client.RemovedError](err); ok {
-			m.c.Notice("group %s continues: %v", m.o.group.name, removed)
+			m.c.Alert("group %s continues: %v", m.o.group.name, removed)
 			silence.reset()
 			continue
 		}
 		if damage, ok := errors.AsType[*client.CorruptError](err); ok && m.o.skipCorrupt {
 			m.damages++
-			m.c.Notice("skipped: %v", damage)
+			m.c.Alert("skipped: %v", damage)
 			silence.reset()
 			continue
 		}

@@ -48,7 +48,7 @@ func (m *partitionCheck) watch(ctx context.Context, silence *idleTimer) {
 	m.refresh(ctx)
 	problem, final := m.state()
 	if problem != nil && oldProblem == nil {
-		m.c.Notice("reading what can be read: %v", problem)
+		m.c.Alert("reading what can be read: %v", problem)
 	}
 	switch {
 	case final && !wasFinal:

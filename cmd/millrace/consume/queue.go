@@ -308,7 +308,7 @@ func (w *worker) print(parent context.Context, q *client.Queue) error {
 		switch {
 		case damaged && w.o.skipCorrupt:
 			w.damages++
-			w.c.Notice("skipped: %v", damage)
+			w.c.Alert("skipped: %v", damage)
 			silence.reset()
 			continue
 		case err != nil && !stopping:

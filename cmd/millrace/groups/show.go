@@ -61,7 +61,7 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 		}
 	}
 	if manage.GroupsIncomplete(ctx, cl) {
-		verb.Incomplete(c, verb.GroupsMissing)
+		c.Alert(verb.GroupsMissing)
 	}
 	return out.Flush()
 }
@@ -113,7 +113,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		return err
 	}
 	if manage.GroupsIncomplete(ctx, cl) {
-		verb.Incomplete(c, "group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
+		c.Alert("group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info
 	if over > 0 {
@@ -133,7 +133,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		p := &facts.Partitions[i]
 		if err := problems[protocol.Address{Topic: p.Topic, Partition: p.Partition}]; err != nil {
 			p.Problem = err.Error()
-			verb.Incomplete(c, "group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
+			c.Alert("group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
 		}
 	}
 	if c.Output == cli.OutputCSV {

@@ -64,7 +64,7 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 func noteHeld(ctx context.Context, c *cli.Call, cl *client.Client, queue string) {
 	held, err := manage.HeldByTransactions(ctx, raw.Of(cl), c.Args[0], queue)
 	if err == nil && held.Messages > 0 {
-		c.Notice("Not shown: %s.", held)
+		c.Alert("Not shown: %s.", held)
 	}
 }
 

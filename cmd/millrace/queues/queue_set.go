@@ -217,7 +217,7 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, decl
 	}
 	if len(warnings) > 0 {
 		for _, text := range warnings {
-			c.Notice("warning: %s", text)
+			c.Alert("warning: %s", text)
 		}
 		if ctx, err = verb.ConfirmRemovingChange(ctx, c, cl, how.agree, c.Args[0], spec.Name); err != nil {
 			return err

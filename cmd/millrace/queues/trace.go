@@ -56,7 +56,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 	}
 	if messages > 0 || len(view.Skipped) > 0 {
 		if stoppedAt != "" {
-			c.Notice("a transaction is open at %s; the messages in and behind it are not searched", stoppedAt)
+			c.Alert("a transaction is open at %s; the messages in and behind it are not searched", stoppedAt)
 		}
 		return verb.Omitted(view)
 	}

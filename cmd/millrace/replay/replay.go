@@ -492,7 +492,7 @@ func (r *replay) copyRange(ctx context.Context, s *offsetRange) error {
 			checked = true
 		}
 		if damaged, ok := errors.AsType[*client.CorruptError](err); ok && r.o.skip {
-			r.c.Notice("skipped: %v", damaged)
+			r.c.Alert("skipped: %v", damaged)
 			r.facts.Damaged++
 			continue
 		}
@@ -635,5 +635,5 @@ func (r *replay) notCopied(source protocol.Address, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.facts.Invalid++
-	r.c.Notice("skipped: %s", cli.Printable(cli.ErrorText(err)))
+	r.c.Alert("skipped: %s", cli.Printable(cli.ErrorText(err)))
 }

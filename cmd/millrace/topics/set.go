@@ -177,7 +177,7 @@ func alterTopic(ctx context.Context, c *cli.Call, cl *client.Client, settings pr
 
 func warn(c *cli.Call, warnings []string) {
 	for _, text := range warnings {
-		c.Notice("warning: %s", text)
+		c.Alert("warning: %s", text)
 	}
 }
 

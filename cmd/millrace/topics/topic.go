@@ -106,7 +106,7 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 	for _, p := range health.Problems {
 		switch state := health.State(p.Topic); {
 		case matches(p.Topic) && (state == "unserved" || state == "failed" || leaderless[p.Topic] > 0):
-			verb.Incomplete(c, "problem: %s", cli.Printable(p.Text))
+			c.Alert("problem: %s", cli.Printable(p.Text))
 		case p.Topic == "" || matches(p.Topic):
 			c.Notice("problem: %s", cli.Printable(p.Text))
 		}
@@ -356,7 +356,7 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	}
 	removed.DryRun = dry
 	for _, n := range removed.Unavailable {
-		verb.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
+		c.Alert("the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
 	}
 	if left := jobs.LettersLeftByTopic(ctx, cl, name); left != "" {
 		c.Notice("%s", left)

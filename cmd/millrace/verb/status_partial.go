@@ -22,17 +22,10 @@ func Omitted(view *manage.Availability) error {
 	return err
 }
 
-// Incomplete says what a command that succeeds has left out. Unlike a notice it is printed with -q too, because the
-// output may have no other sign of the gap.
-func Incomplete(c *cli.Call, format string, args ...any) {
-	loud := cli.Call{World: c.World}
-	loud.Notice(format, args...)
-}
-
 // WarnIfStale warns, even with -q, if the node that answered cannot reach a majority of its cluster. Such a node still
 // answers some commands from its own copy of the metadata, which may be out of date.
 func WarnIfStale(c *cli.Call, view *manage.Availability) {
 	if view.Stale {
-		Incomplete(c, "this node cannot reach a majority, so its answer may be incomplete or out of date; see millrace cluster status")
+		c.Alert("this node cannot reach a majority, so its answer may be incomplete or out of date; see millrace cluster status")
 	}
 }
