@@ -216,7 +216,7 @@ func TestBackupIsCompleteDespiteConcurrentLogChanges(t *testing.T) {
 				require.NoError(t, err, "before operation %d", n)
 				disk, report, err := unpack(t, archive, false)
 				require.NoError(t, err, "before operation %d", n)
-				require.Empty(t, report.Notes)
+				require.Equal(t, []string{"t: its retention was 7d, and stays raised until you set it again"}, report.Notes, "only the note on what unpack sets")
 				p := report.Partitions[0]
 				require.GreaterOrEqual(t, p.End, before)
 				got := numbers(t, disk, l.dir)

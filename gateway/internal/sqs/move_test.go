@@ -123,7 +123,7 @@ func TestMoveTaskReportsTheStepsOfCancelledFlows(t *testing.T) {
 	})
 }
 
-func TestRedriveSkipsADeletedLetterAndCountsEveryCopy(t *testing.T) {
+func TestRedriveSkipsALetterThatIsDeletedWhileItIsMoved(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 		dead, q := e.withDeadLetters()
 		e.fail(q, "being moved", "next")
@@ -134,8 +134,8 @@ func TestRedriveSkipsADeletedLetterAndCountsEveryCopy(t *testing.T) {
 			return true, nil
 		}})
 		require.NoError(t, err)
-		require.EqualValues(t, 1, stats.Redriven)
-		require.Equal(t, []string{"being moved"}, e.drain(q))
+		require.Zero(t, stats.Redriven)
+		require.Empty(t, e.drain(q))
 	})
 }
 
