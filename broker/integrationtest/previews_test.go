@@ -203,12 +203,12 @@ func (s *previewSite) unfinishedWork() map[string]uint64 {
 		require.NoError(s, err)
 		work[info.Spec.Name] = info.Counts.Ready + info.Counts.Leased + info.Counts.Retrying
 	}
-	topic, err := s.cl.DescribeTopic(s.Context(), "t")
+	start, err := s.cl.Offsets(s.Context(), "t", protocol.Start)
 	require.NoError(s, err)
 	group, err := s.cl.DescribeGroup(s.Context(), "g")
 	require.NoError(s, err)
 	for _, p := range group.Partitions {
-		work["g"] = s.readable(protocol.At(max(p.Committed, topic.Partitions[0].Start)))
+		work["g"] = s.readable(protocol.At(max(p.Committed, start[0].Offset)))
 	}
 	return work
 }
