@@ -46,7 +46,7 @@ export function queueList(view, target, query) {
     return { complete, unavailable, total: queues.length, queues: queues.sort((a, b) => unsettled(b) - unsettled(a)).slice(0, shownQueues) };
   };
   const names = q => [queueLink(q), q.match && h('span', { title: q.match }, ' ', badge('filter')), ' ',
-    h('div', {}, muted('of '), link(path`/topics/${q.topic}`, q.topic))];
+    h('div', {}, muted('of\u00a0'), link(path`/topics/${q.topic}`, q.topic))];
   const columns = [['Queue and topic', names, 'wide.wrap'],
     ['State', q => [diagnosisBadge(q.activity), q.behind_transaction > 0 && h('div.muted', {}, ` ${count(q.behind_transaction)} behind a transaction`)]],
     ['Workers', q => atLeast(q.unavailable, count(q.activity?.worker_count)), 'number'], ...countColumns(), expiredColumn];

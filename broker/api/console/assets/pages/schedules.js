@@ -90,7 +90,7 @@ export async function schedulesPage(view) {
       button('Edit', change(s, () => edit(view, s)), { denied: deniedMessage }),
       button('Run now', () => runNow(s), { denied: deniedMessage }));
   };
-  const names = s => [s.name, ' ', h('div', {}, muted('of '), link(path`/topics/${s.topic}`, s.topic)), !s.paused && s.problem && h('div.error', {}, s.problem)];
+  const names = s => [s.name, ' ', h('div', {}, muted('of\u00a0'), link(path`/topics/${s.topic}`, s.topic)), !s.paused && s.problem && h('div.error', {}, s.problem)];
   const columns = [['Schedule and topic', names, 'wide.wrap'], ['When', s => [mono(s.cron), ' ', !s.cron.startsWith('@every') && muted(s.zone)], 'brief.wrap'],
     ['State', s => (s.paused ? badge('paused', 'warn') : s.problem ? badge('blocked', 'bad') : badge('active', 'good'))],
     ['Next run', s => moment(s.next_times[0])], ['Last run', s => moment(s.last)], ['Runs', s => count(s.fired), 'number'], ['', buttons]];
