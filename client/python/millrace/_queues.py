@@ -223,13 +223,17 @@ class Queues:
         settings = self._numbered(self._settings.get(queue, {}))
         complete = is_complete(settings, self._complete)
         path = topic_path(self.topic(queue), "queues", QUEUE)
-        if complete and not self._repeats_revision(path, settings):  # the defaults of tasks differ from the broker's
+        repeats = self._repeats_revision(path, settings)
+        if complete and not repeats:  # the defaults of tasks differ from the broker's
             settings = with_defaults(settings, self._defaults)
         if not settings:
             return
         answer = send_change(self.client._session().http, path, {"settings": encode_settings(settings)}, complete)
         subject = f"the queue of {self.topic(queue)}"
         self._warn_if_outdated(subject, settings, answer)
+        if repeats:  # the broker lists the defaults of tasks too, which the request has not named
+            kept = [setting for setting in answer.get("kept", ()) if setting.partition("=")[0] not in self._defaults]
+            answer = {**answer, "kept": kept}
         if complete:
             warn_of_kept(subject, answer)
 
