@@ -19,6 +19,7 @@ import (
 
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
+	"behind, with keys and values":            "TestRemovingATopicNamesTheDeadLettersThatStay",
 	"by storing the offset %d":                "TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition",
 	"make it return client.Dead":              "TestAGroupsFailuresOutlastTheLossOfEachNode",
 	"cancel the leased jobs, or withdraw":     "TestARewindBehindALongJobIsReportedAndWithdrawn",
@@ -51,7 +52,7 @@ var exemptAdvice = map[string][]string{
 		"dead letters go to TOPIC.dlq", "Empty the queue with PurgeQueue", "which would lose the delayed messages",
 	},
 	"it is about transactions":                                   {"only a reader of uncommitted messages", "end that transaction (see", "must join its group and commit"},
-	"it states a limit, and names no command, method or setting": {"0 to %d hours", "nest fewer batches"},
+	"it states a limit, and names no command, method or setting": {"0 to %d hours", "nest fewer batches", "only the jobs that queues still need remain"},
 }
 
 // conflict is the case of settings that exclude each other. Each alternative that the hint names must lead to a queue
@@ -231,12 +232,6 @@ var queueAdvice = []adviceCase{
 		testenv.Sleep(settle)
 		u.run("queues rm t 'my q' --yes", "queues create t 'my q' --from start")
 		u.receives("t", "my q", "finished", "new")
-	}},
-	{"or give up the order of the keys that move", func(u *user) {
-		u.run("queues create t q key_in_flight=1", "produce t reminder -k k --delay 30d")
-		u.try("topics set t partitions=2")
-		u.run(u.command("topics set") + " --dry-run")
-		require.Regexp(u, `partitions +1 +2`, u.follows("topics set"))
 	}},
 	{"requires a queue and has none", func(u *user) {
 		u.run("topics create t destination=yes")

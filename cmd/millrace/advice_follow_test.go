@@ -20,12 +20,12 @@ import (
 // Advice concerns queues, filters or flows if it is in one of these files, or names one of these commands.
 var (
 	queueFiles = regexp.MustCompile(`^(` + strings.Join([]string{
-		`broker/(cluster_node_)?(subscription|filter)`,
+		`broker/(cluster_node_)?(subscription|filter|own_events)`,
 		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
 		`cmd/millrace/(consume/queue|dlq|jobs|queues/|rewind|verb/matchflag)`,
 		`broker/api/(deadletter/|httpapi/filters)`,
 		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
-		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/backfill|settingrules/(queue|filter|start|revision))`,
+		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/(backfill|delayed_job)|settingrules/(queue|filter|start|revision))`,
 	}, "|") + `)`)
 	queueCommands = regexp.MustCompile(`millrace (dlq|jobs|queues) `)
 )

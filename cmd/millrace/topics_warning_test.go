@@ -31,3 +31,13 @@ func TestACompactedTopicGetsMorePartitionsByTheAdviceOfTheRefusal(t *testing.T) 
 		require.Equal(t, []string{"3"}, strings.Fields(must(t, b, "", "consume", "prices.new", "--from", "start", "--to", "end")))
 	})
 }
+
+func TestARefusalToMoveKeysNamesTheCommandThatOverridesIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		u := &user{T: t, broker: testenv.Start(t), advice: "or give up the order of the keys that move"}
+		u.run("queues create t q key_in_flight=1", "produce t reminder -k k --delay 30d")
+		u.try("topics set t partitions=2")
+		u.run(u.command("topics set") + " --dry-run")
+		require.Regexp(t, `partitions +1 +2`, u.follows("topics set"))
+	})
+}

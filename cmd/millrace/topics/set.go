@@ -62,10 +62,13 @@ var Set = cli.Command{
 	Args:    "TOPIC [NAME=VALUE ...]",
 	MinArgs: 1, MaxArgs: -1,
 	Summary: "Change settings of a topic",
-	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace topics set orders retention=30d partitions=24. " +
+	Help: "# Settings\n" +
+		"Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace topics set orders retention=30d partitions=24. " +
 		"Prints the old and new values. Partitions can be raised, not lowered. Running clients follow within 15 s.\n" +
+		"# Moving keys\n" +
 		"More partitions or another key_hash move keys to other partitions. That is refused for a compacted topic with messages. " +
 		"Without --allow-reorder, it is also refused while a group or a queue could get the messages of a key out of order.\n" +
+		"# Confirmation\n" +
 		"If the change removes messages, as a lower retention or ttl can, the command says how many and asks for the topic's name, unless --yes is given.",
 	Prepare: `millrace topics create orders`,
 	Examples: "millrace topics set orders retention=30d max_message_bytes=2MiB # prints the old and new values\n" +

@@ -70,13 +70,6 @@ func TestAdminCreatesGrowsAndDeletesTopics(t *testing.T) {
 			require.NoError(t, err)
 			return r.Error()
 		}
-		// As in Kafka, a group with an unread key does not prevent more partitions.
-		producer, err := e.native.NewProducer()
-		require.NoError(t, err)
-		_, err = producer.Send(ctx, client.Message{Topic: "orders", Partition: client.Partition(0), Key: []byte("k"), Value: []byte("v")})
-		require.NoError(t, err)
-		require.NoError(t, producer.Close(ctx))
-		require.NoError(t, e.native.CommitGroup(ctx, "behind", "orders", map[uint32]uint64{0: 0}))
 		require.NoError(t, outcome(admin.ValidateUpdatePartitions(ctx, 8, "orders")))
 		require.NoError(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")))
 		require.ErrorIs(t, outcome(admin.UpdatePartitions(ctx, 6, "orders")), kerr.InvalidPartitions)
@@ -424,4 +417,28 @@ func TestTopicsMayBeginWithAnUnderscore(t *testing.T) {
 			require.NoError(t, reader.CommitRecords(t.Context(), poll(t, reader, 2)...))
 		})
 	}
+}
+
+func TestAGroupWithUnreadKeysDoesNotPreventCreatePartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 2)
+		ctx, admin := t.Context(), kadm.NewClient(e.franz())
+		e.createTopic("orders", 1)
+		producer, err := e.native.NewProducer()
+		require.NoError(t, err)
+		_, err = producer.Send(ctx, client.Message{Topic: "orders", Key: []byte("k"), Value: []byte("v")})
+		require.NoError(t, err)
+		require.NoError(t, producer.Close(ctx))
+		require.NoError(t, e.native.CommitGroup(ctx, "behind", "orders", map[uint32]uint64{0: 0}))
+		_, err = e.native.AlterTopic(ctx, "orders", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
+		require.ErrorContains(t, err, "unread messages with keys")
+
+		checked, err := admin.ValidateUpdatePartitions(ctx, 2, "orders")
+		require.NoError(t, err)
+		require.NoError(t, checked.Error())
+		grown, err := admin.UpdatePartitions(ctx, 2, "orders")
+		require.NoError(t, err)
+		require.NoError(t, grown.Error())
+		require.EqualValues(t, 2, e.setting("orders", protocol.SettingPartitions))
+	})
 }
