@@ -402,6 +402,14 @@ var letterAdvice = []adviceCase{
 		u.run("queues set archive q --match type=a,b", "dlq redrive t --into archive --yes")
 		u.receives("archive", "q", "b")
 	}},
+	{"correct the filter, or drop the letter", func(u *user) {
+		u.run("queues create t q --match type=a", "produce t job -H type=a")
+		u.kills("t", "q", 1)
+		u.run("queues set t q --match type=misspelled --yes")
+		u.try("dlq redrive t --yes")
+		u.run("queues set t q --match type=a --yes", "dlq redrive t --yes")
+		u.receives("t", "q", "job")
+	}},
 	{"resume it first", func(u *user) {
 		u.run("produce t job", "queues create t q")
 		u.kills("t", "q", 1)

@@ -173,7 +173,7 @@ func TestAChangeThatRemovesMessagesAsksFirst(t *testing.T) {
 		{"topics set t ttl=1m", "t", "expires at most 3 unfinished jobs"},
 		{"topics set t cleanup=compact", "t", "it has at most 5 messages"},
 		{"queues set t q retain=no", "q", "removes at most 3 unfinished jobs of q"},
-		{"queues set t q --match type=a", "q", "removes at most 5 unfinished jobs of q"},
+		{"queues set t q --match type=a", "q", "makes dead letters of at most 5 unfinished jobs of q"},
 		{"queues set t q latest=yes", "q", "removes at most 4 unfinished jobs of q"},
 		{"queues set t q disconnect_timeout=1d", "q", "removes at most 5 unfinished jobs of q"},
 	} {
