@@ -335,49 +335,19 @@ func TestLetterWhoseReplyWasLostKeepsItsRecordFromTheHandler(t *testing.T) {
 }
 
 func TestPartitionWaitsUntilTheBrokerNamesItsLetters(t *testing.T) {
-	for refusal, want := range map[protocol.Code]int{protocol.NoQuorum: 0, protocol.Unsupported: 3} {
-		runSubtest(t, fmt.Sprint(refusal), func(t *testing.T) {
-			b := testenv.Start(t)
-			c := b.Client()
-			topicOf(t, c, 1)
-			share(t, c, 1, 3)
-			b.Fail("GROUP_RESUME", 1_000_000, refusal)
-			s := newOffsetStore()
-			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
-			s.requireCount(t, want)
-			require.Equal(t, want == 0, strings.Contains(groupDiagnosis(t, c), "which records are dead letters"))
-			b.Fail("GROUP_RESUME", 0, refusal)
-			s.requireCount(t, 3)
-		})
-	}
-}
-
-func TestMemberResumesOnceTheBrokerIsUpgraded(t *testing.T) {
-	for _, reconnects := range []bool{false, true} {
-		runSubtest(t, fmt.Sprint("reconnects ", reconnects), func(t *testing.T) {
-			b := testenv.Start(t)
-			c := b.Client()
-			topicOf(t, c, 1)
-			publishToT(t, c, "good")
-			b.Fail("GROUP_RESUME", 1_000_000, protocol.Unsupported)
-			s := newOffsetStore()
-			startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load), client.SessionTimeout(time.Minute)), s.add)
-			testenv.Sleep(time.Second)
-			if !reconnects {
-				testenv.Sleep(time.Minute) // it is refused again
-			}
-			b.Fail("GROUP_RESUME", 1, protocol.Throttled) // this counts the question, which is then repeated
-			if reconnects {
-				b.DropConnections()
-				testenv.Sleep(10 * time.Second)
-			} else {
-				testenv.Sleep(time.Minute)
-			}
-			require.Zero(t, b.ToFail("GROUP_RESUME"))
-			publishToT(t, c, "good")
-			s.requireCount(t, 2)
-		})
-	}
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		topicOf(t, c, 1)
+		share(t, c, 1, 3)
+		b.Fail("GROUP_RESUME", 1_000_000, protocol.NoQuorum)
+		s := newOffsetStore()
+		startGroupWork(t, joinGroup(t, c, client.ResumeFrom(s.load)), s.add)
+		s.requireCount(t, 0)
+		require.Contains(t, groupDiagnosis(t, c), "which records are dead letters")
+		b.Fail("GROUP_RESUME", 0, protocol.NoQuorum)
+		s.requireCount(t, 3)
+	})
 }
 
 func TestBatchesRefusesStoredOffsets(t *testing.T) {

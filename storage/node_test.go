@@ -76,7 +76,7 @@ func TestClosedStoreLeavesNoFileOpen(t *testing.T) {
 		named, deleted := b.disk.OpenFiles()
 		require.Empty(t, named)
 		require.Empty(t, deleted)
-		requireNodeFormat(t, b.disk, 8)
+		requireNodeFormat(t, b.disk, 9)
 	})
 }
 

@@ -43,7 +43,6 @@ func TestCompareFramesAllowsForRemovalAndCompaction(t *testing.T) {
 		"compacted on all":   {[]*answer{digest("A", 7, "-*c-"), digest("B", 7, "-*c-")}, 4, adminwire.Comparison{Frames: 2}},
 		"other boundaries":   {[]*answer{in(1, 9, digest("A", 7, "-b")), in(1, 2, digest("B", 7, "ab"))}, 2, adminwire.Comparison{Frames: 1, Skipped: 1}},
 		"same boundaries":    {[]*answer{in(1, 2, digest("A", 7, "a-")), in(1, 2, digest("B", 7, "-b"))}, 2, adminwire.Comparison{Difference: differs(1, []string{"A"}, []string{"B"})}},
-		"older release":      {[]*answer{in(1, 2, digest("A", 7, "-*")), digest("B", 7, "-*")}, 2, adminwire.Comparison{Frames: 1}},
 		"changed survivor":   {[]*answer{digest("A", 7, "-x"), digest("B", 0, "ab")}, 2, adminwire.Comparison{Skipped: 1, Difference: differs(2, []string{"A"}, []string{"B"})}},
 		"different survivor": {[]*answer{digest("A", 7, "a-"), digest("B", 7, "-b"), digest("C", 7, "-b")}, 2, adminwire.Comparison{Difference: differs(1, []string{"B", "C"}, []string{"A"})}},
 	} {

@@ -23,22 +23,22 @@ func admits(n *clustertest.Node, newest int) bool {
 	return sealed.EitherIsBelow(n.Disk, "CLUSTER", "cluster", newest+1)
 }
 
-// leaveAsRelease080 gives a stopped node the CLUSTER file that release 0.8.0 would have left.
-func leaveAsRelease080(t *testing.T, n *clustertest.Node) {
-	body, _, err := sealed.Read(n.Disk, "CLUSTER", "cluster", 6)
+// leaveAsRelease090 gives a stopped node the CLUSTER file that release 0.9.0 would have left.
+func leaveAsRelease090(t *testing.T, n *clustertest.Node) {
+	body, _, err := sealed.Read(n.Disk, "CLUSTER", "cluster", 7)
 	require.NoError(t, err)
-	body = regexp.MustCompile(`"(level|reached)":8`).ReplaceAll(body, []byte(`"$1":7`))
+	body = regexp.MustCompile(`"(level|reached)":9`).ReplaceAll(body, []byte(`"$1":8`))
 	for range 2 {
-		require.NoError(t, sealed.Write(n.Disk, "CLUSTER", "cluster", 5, body))
+		require.NoError(t, sealed.Write(n.Disk, "CLUSTER", "cluster", 6, body))
 	}
 }
 
-func TestRelease090IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
+func TestTheLastReleaseIsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
 		requireAdmitted := func(want bool) {
 			t.Helper()
 			for _, n := range c.Nodes {
-				require.Equal(t, want, admits(n, 6), "node %d", n.Index)
+				require.Equal(t, want, admits(n, 7), "node %d", n.Index)
 			}
 		}
 		restart(heldBuild, c.Nodes...)
@@ -66,7 +66,7 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 		create(t, c.Client(), "orders", 1)
 		first := c.Nodes[0]
 		first.Stop()
-		leaveAsRelease080(t, first)
+		leaveAsRelease090(t, first)
 		next = heldBuild
 		full.Store(true)
 		require.ErrorIs(t, first.TryStart(), cluster.ErrOldCluster)
@@ -83,16 +83,16 @@ func TestAnOldDirectoryIsUpgradedOnlyOnceAllOldNodesHaveStopped(t *testing.T) {
 
 		for _, n := range c.Others(first) {
 			n.Stop()
-			leaveAsRelease080(t, n)
+			leaveAsRelease090(t, n)
 		}
 		require.ErrorContains(t, first.TryStart(), "free some space")
 		require.Equal(t, []string{"CLUSTER.tmp"}, changed)
-		require.True(t, admits(first, 5))
+		require.True(t, admits(first, 6))
 
 		full.Store(false)
 		for _, n := range c.Nodes {
 			n.Start()
-			require.False(t, admits(n, 5))
+			require.False(t, admits(n, 6))
 		}
 		c.Settle()
 		requireUpgrade(t, adminwire.UpgradeHeld, true, c.Nodes...)

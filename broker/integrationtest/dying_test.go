@@ -107,8 +107,9 @@ func TestOneRequestForAStatusFindsAJobDead(t *testing.T) {
 		})
 		topic, err := s.Leader("t", 0).Broker.Topic("t")
 		require.NoError(s, err)
-		status, err := topic.Partitions()[0].Jobs().Status(s.Context(), &jobwire.Lookup{Name: "q"})
+		first := &jobwire.Lookups{Queue: jobwire.Queue{Name: "q"}, Jobs: []jobwire.Selector{{}}}
+		found, err := topic.Partitions()[0].Jobs().LookUp(s.Context(), first)
 		require.NoError(s, err)
-		require.Equal(s, protocol.StateDead, status.State)
+		require.Equal(s, protocol.StateDead, found[0].Status.State)
 	})
 }

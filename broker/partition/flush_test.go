@@ -116,7 +116,7 @@ func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Core) err
 			_, err = p.cancelOnce(ctx, p.openQueue(ctx, named("q"), asItIs), 0, ticket, new(Purged))
 		}
 		if err == nil {
-			_, err = p.jobs.Status(ctx, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
+			_, err = statusOfOne(ctx, p, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
 		}
 		return err
 	}

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -114,10 +115,10 @@ func TestALookupReportsOnlyJobsOfItsQueue(t *testing.T) {
 			"beyond the end": {Name: "q", Offset: 1},
 			"not a ticket":   {Name: "q", Offset: protocol.NoStop, Ticket: 1},
 		} {
-			_, err := r.peer.p.jobs.Status(r.Context(), &job)
+			_, err := statusOfOne(r.Context(), r.peer.p, &job)
 			require.ErrorIs(r, err, protocol.UnknownJob, name)
 		}
-		_, err := r.peer.p.jobs.Status(r.Context(), &jobwire.Lookup{Name: "other", Offset: protocol.NoStop, ID: "id"})
+		_, err := statusOfOne(r.Context(), r.peer.p, &jobwire.Lookup{Name: "other", Offset: protocol.NoStop, ID: "id"})
 		require.ErrorIs(r, err, protocol.UnknownSubscription)
 	})
 }
@@ -196,4 +197,17 @@ func TestALookupFindsTheCopyOfATransactionUnlessItIsAmbiguous(t *testing.T) {
 			require.Equal(r, want, found.Offset)
 		})
 	}
+}
+
+// statusOfOne looks up one job, and returns its failure as the error.
+func statusOfOne(ctx context.Context, p *Core, job *jobwire.Lookup) (jobwire.Status, error) {
+	selector := jobwire.Selector{Offset: job.Offset, Ticket: job.Ticket, ID: job.ID}
+	found, err := p.jobs.LookUp(ctx, &jobwire.Lookups{Queue: jobwire.Queue{Name: job.Name}, Jobs: []jobwire.Selector{selector}})
+	if err != nil {
+		return jobwire.Status{}, err
+	}
+	if found[0].Code != protocol.OK {
+		return jobwire.Status{}, found[0].Code
+	}
+	return found[0].Status, nil
 }

@@ -12,31 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
-func TestAClientWithoutFiltersNeitherSeesNorRemovesOne(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		c := b.Client()
-		_, err := c.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=a"}, false)
-		require.NoError(t, err)
-
-		old := connect(t, b)
-		for op, args := range map[protocol.Opcode]message{
-			protocol.OpSubscriptionShow:        &protocol.SubscriptionName{Name: "q"},
-			protocol.OpSubscriptionShowPartial: &protocol.SubscriptionName{Name: "q"},
-			protocol.OpSubscriptionList:        &protocol.SubscriptionList{},
-			protocol.OpSubscriptionListPartial: &protocol.SubscriptionList{},
-		} {
-			require.NotContains(t, string(old.must(old.call(op, 0, 0, "t", args))), "type=a", op)
-		}
-		change := &protocol.SubscriptionSpec{Name: "q", DeadLetter: "failed"}
-		require.NotContains(t, string(old.must(old.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", change))), "type=a")
-
-		info, err := c.DescribeSubscription(t.Context(), "t", "q")
-		require.NoError(t, err)
-		require.Equal(t, "type=a", info.Spec.Match)
-	})
-}
-
 func TestAFilterPassesFramesWithAnUnknownCodec(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

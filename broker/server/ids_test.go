@@ -22,29 +22,6 @@ func withIDs(t *testing.T, prelude protocol.Prelude, id string, n int) protocol.
 	return b.Seal()
 }
 
-// A client refuses to pass a setting that it does not know to CreateTopic or AlterTopic.
-func TestIDsLetAnOlderClientCopyTopicSettings(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		p := connect(t, b)
-		for _, op := range []protocol.Opcode{protocol.OpTopicCreate, protocol.OpTopicAlter} {
-			var info protocol.TopicInfo
-			require.NoError(t, info.Decode(p.must(p.call(op, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}, {ID: protocol.SettingReplicas, Value: 3}, {ID: protocol.SettingKeyHash}}))))
-			require.NotEmpty(t, info.Settings)
-			for _, s := range append(info.Settings, p.info("t").Settings...) {
-				require.Less(t, s.ID, protocol.SettingReplicas)
-			}
-		}
-		info, err := b.Client().DescribeTopic(t.Context(), "t")
-		require.NoError(t, err)
-		require.Contains(t, info.Settings, protocol.Setting{ID: protocol.SettingIDWindow, Value: 600_000})
-
-		window := protocol.Setting{ID: protocol.SettingIDWindow, Value: 1000}
-		p.create("chosen", window)
-		require.Contains(t, p.info("chosen").Settings, window)
-	})
-}
-
 // Recovery skips frames with a ticket, so it would forget the IDs of such a run.
 func TestIDsInARedriveRunAreRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {

@@ -9,30 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
-func TestPauseAndRateAreHiddenFromAndKeptByAnOlderClient(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b, p, _ := queueOn(t)
-		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRate, Value: 7}, {ID: protocol.SettingRetain, Value: 1},
-			{ID: protocol.SettingKeyInFlight, Value: 1}, {ID: protocol.SettingBackoffFreesKey, Value: 1},
-			{ID: protocol.SettingInheritKey, Value: 1}, {ID: protocol.SettingInheritPriority, Value: 1}}}))
-		c := b.Client()
-		require.NoError(t, c.PauseSubscription(t.Context(), "t", "q"))
-		var list protocol.SubscriptionListReply
-		require.NoError(t, list.Decode(p.must(p.call(protocol.OpSubscriptionList, 0, 0, "t", &protocol.SubscriptionList{}))))
-		require.Len(t, list.Items[0].Spec.Settings, int(protocol.SettingRate-protocol.SettingVisibility), "those before the rate")
-		var info protocol.SubscriptionInfo
-		require.NoError(t, info.Decode(p.must(p.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", &list.Items[0].Spec))))
-		require.Len(t, info.Spec.Settings, int(protocol.SettingRate-protocol.SettingVisibility), "those before the rate")
-		info, err := c.DescribeSubscription(t.Context(), "t", "q")
-		require.NoError(t, err)
-		require.True(t, info.Spec.Settings.Paused())
-		require.EqualValues(t, 7, info.Spec.Settings.Get(protocol.SettingRate))
-		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingRetain))
-		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingBackoffFreesKey))
-		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingInheritKey))
-	})
-}
-
 func TestRedriveRunAloneMayAddressASubscription(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

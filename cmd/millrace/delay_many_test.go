@@ -68,11 +68,10 @@ func TestTicketsAreDeliveredInTheOrderGiven(t *testing.T) {
 	})
 }
 
-func TestAnOlderClusterGetsOneTicketAtATime(t *testing.T) {
+func TestAnUnknownTicketDoesNotStopTheOthers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		tickets := delayedTickets(t, b, "a\nb\n")
-		b.Fail("SCHEDULE_CANCEL_MANY", 1, protocol.Unsupported)
 		got := talk(b, "", "delay", "cancel", tickets[0], "t/0#77", tickets[1], "-o", "csv")
 		require.Equal(t, cli.ExitNotFound, got.code, got.stderr)
 		require.Equal(t, "ticket,cancelled\n"+tickets[0]+",true\nt/0#77,false\n"+tickets[1]+",true\n", got.stdout)

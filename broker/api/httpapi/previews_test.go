@@ -39,7 +39,7 @@ func TestAChangeWithoutTheContentOfAQueueCountsFromItsFloor(t *testing.T) {
 	})
 }
 
-func TestThePreviewOfADiscardDoesWithoutTheContentOnlyDuringAnUpgrade(t *testing.T) {
+func TestThePreviewOfADiscardFailsWithoutTheContent(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.createQueueOfNewTopic("")
 		a.fill("t", 2)
@@ -47,9 +47,6 @@ func TestThePreviewOfADiscardDoesWithoutTheContentOnlyDuringAnUpgrade(t *testing
 		a.broker.Fail("QUEUE_CONTENT", 100, protocol.Internal)
 		require.Equal(t, 500, a.do("GET"+q+"/deletion").StatusCode)
 		require.Equal(t, 500, a.do("POST"+q+"/purge?preview=true").StatusCode)
-
-		a.broker.Fail("QUEUE_CONTENT", 100, protocol.Unsupported)
-		a.ok("GET"+q+"/deletion").has("ready", "2").has("behind_transaction", "1").has("uncounted_partitions", "1")
 	})
 }
 

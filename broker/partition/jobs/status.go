@@ -23,20 +23,6 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Status is LookUp for one job, with that job's failure turned into the error.
-//
-// Errors: protocol.UnknownJob; those of LookUp.
-func (x *Finder) Status(ctx context.Context, m *jobwire.Lookup) (jobwire.Status, error) {
-	found, err := x.LookUp(ctx, &jobwire.Lookups{Queue: jobwire.Queue{Name: m.Name}, Jobs: []jobwire.Selector{{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID}}})
-	switch {
-	case err != nil:
-		return jobwire.Status{}, err
-	case found[0].Code != protocol.OK:
-		return jobwire.Status{}, &protocol.Error{Code: found[0].Code, Detail: found[0].Error}
-	}
-	return found[0].Status, nil
-}
-
 // LookUp serves JOB_LOOKUP: it returns the status of each requested job, or of the job that has continued its work if
 // the client asks for that. An unfinished job is described from memory. How a job ended is read from the log, and is
 // reported only once it is committed; for a death, see also deferDeath. A job that cannot be found gets an error in

@@ -216,17 +216,6 @@ func TestACheckNeedsNoRightToChange(t *testing.T) {
 	})
 }
 
-func TestABrokerWithoutRehearseStillChecksRights(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		s := &site{t, b.Client(), cli.World{Env: []string{"MILLRACE_ADDR=" + b.Addr()}, Dialer: b.Dial}}
-		b.Fail("REHEARSE", 3, protocol.Unsupported)
-		b.Fail("PREFLIGHT", 2, protocol.Denied)
-		s.refuses("", "nothing was changed")
-		s.apply(cli.ExitOK, shopFile(t), "--no-users")
-	})
-}
-
 func TestAScheduleThatIsCreatedPausedNeverFires(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := watched(t, 1, nil)
