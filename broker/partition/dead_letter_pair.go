@@ -109,7 +109,7 @@ func (pair *deadLetterPair) reconcile(q *queueState) {
 		}
 		// A letter that has expired is settled too, and may still wait in the other queue. After a recovery it is unknown
 		// which letters those are, because the limit may have been raised since.
-		if isRecovery := pair.staleTo == math.MaxUint64; isRecovery && from.machine.Counts().Expired > 0 {
+		if isRecovery := pair.staleTo == math.MaxUint64; isRecovery && from.hasExpiredJobs() {
 			continue
 		}
 		pair.ackInOther(from, max(pair.staleFrom, from.expiredBelow), pair.staleTo, "", func(offset uint64) bool {
@@ -123,6 +123,13 @@ func (pair *deadLetterPair) reconcile(q *queueState) {
 		})
 	}
 	pair.staleFrom, pair.staleTo = 0, 0
+}
+
+// hasExpiredJobs reports whether a job of the queue has ever run out of time. Its counts include those that were removed
+// on purpose.
+func (q *queueState) hasExpiredJobs() bool {
+	removed := q.machine.Withdrawals()
+	return q.machine.Counts().Expired > removed.Purged+removed.Cancelled+removed.Superseded
 }
 
 // ackInOther acks in the other queue of the pair those offsets in [base, end) for which removed is true, even if they
