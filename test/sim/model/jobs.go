@@ -61,6 +61,8 @@ type Message struct {
 	Redrives int    // how often
 	OnlyFor  string // the queue to which it was redriven; empty = it is for all
 	Read     bool   // a stream reader has got it
+
+	CancelledIn []string // the queues that cancelled it while it was delayed, and so skip it
 }
 
 // QueueSettings are the settings of a queue that have a rule here.

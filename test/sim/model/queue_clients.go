@@ -116,7 +116,8 @@ func (r *replay) checkTotals() {
 	for _, j := range r.filtered {
 		r.require(letters[j.Address] == 0, "filter/unused", j, "it has a dead letter")
 	}
-	want := Counts{Accepted: len(r.filtered), Filtered: len(r.filtered)}
+	keptOut := len(r.filtered) + len(r.skipped)
+	want := Counts{Accepted: keptOut, Filtered: keptOut}
 	withdrawn := Withdrawn{Filtered: len(r.filtered)}
 	foreign := 0
 	for _, j := range slices.Concat(r.partitions...) {

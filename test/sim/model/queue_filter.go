@@ -11,12 +11,12 @@ import (
 // filteredWithin is how long a partition may wait for a match before it records the messages that it has filtered.
 const filteredWithin = time.Second
 
-// ownTrace returns a queue's trace without the verdicts of its filter on jobs that were redriven to another queue. It skips
-// those in any case, and does not count them as filtered.
+// ownTrace returns a queue's trace without the verdicts of its filter on jobs that were redriven to another queue, or
+// cancelled while they were delayed. It skips those in any case, and does not count them as filtered.
 func (t *JobTopic) ownTrace(q *Queue) []Event {
 	foreign := map[Address]bool{}
 	for _, m := range t.Stored {
-		foreign[m.Address] = m.OnlyFor != "" && m.OnlyFor != q.Name
+		foreign[m.Address] = m.OnlyFor != "" && m.OnlyFor != q.Name || slices.Contains(m.CancelledIn, q.Name)
 	}
 	return slices.DeleteFunc(q.Trace, func(e Event) bool { return e.Kind == Filtered && foreign[e.Address] })
 }

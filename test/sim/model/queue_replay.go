@@ -44,8 +44,9 @@ type replay struct {
 
 	jobs       map[Address]*job
 	originals  map[int]*job // by number
-	partitions [][]*job     // by offset, without the filtered ones
+	partitions [][]*job     // by offset, without the filtered and skipped ones
 	filtered   []*job
+	skipped    []*job // they were cancelled while they were delayed
 	deliveries map[Address][]*Delivery
 	applied    map[*Settlement]bool // found in the trace
 	effects    map[actionTarget]bool
@@ -73,9 +74,15 @@ func newReplay(t *JobTopic, q *Queue, v *Verdict) *replay {
 		for len(r.partitions) <= int(m.Partition) {
 			r.partitions = append(r.partitions, nil)
 		}
-		if filtered[m.Address] {
+		switch {
+		case slices.Contains(m.CancelledIn, q.Name):
+			cancellation := Event{At: m.At}
+			r.requireAction(j, cancellation, Cancel)
+			j.end(StateCancelled, cancellation)
+			r.skipped = append(r.skipped, j)
+		case filtered[m.Address]:
 			r.filtered = append(r.filtered, j)
-		} else {
+		default:
 			r.partitions[m.Partition] = append(r.partitions[m.Partition], j)
 		}
 		r.jobs[m.Address] = j

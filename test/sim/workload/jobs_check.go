@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -86,10 +87,23 @@ func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, 
 		m.Read = read[m.Address]
 		if m.Redriven {
 			m.OnlyFor = w.queues[0].Name
+		} else {
+			m.CancelledIn = cancelledIn(r)
 		}
 		stored[m.Address] = m
 		w.history.Stored = append(w.history.Stored, m)
 	}, client.IncludeQueueOnly())
+}
+
+// cancelledIn returns the queues that cancelled a message while it was delayed.
+func cancelledIn(r *client.Record) (queues []string) {
+	for _, header := range r.HeaderList() {
+		if header.Name == jobwire.HeaderCancelledIn {
+			_, queue, _ := strings.Cut(string(header.Value), " ")
+			queues = append(queues, queue)
+		}
+	}
+	return queues
 }
 
 // longestTrace is below the most events that the trace of one message has, which include some that are not about queues.
