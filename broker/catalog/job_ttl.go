@@ -17,14 +17,18 @@ func (s *Settings) JobTTL(queue *protocol.SubscriptionSpec) time.Duration {
 	if s.ttlIsSQSPeriod() {
 		ttl = 0
 	}
-	if queue.Name != jobwire.SQSSubscription || settingrules.Retains("", queue) {
-		return ttl
-	}
-	removesByAge := s.Retention > 0 && s.Cleanup&protocol.CleanupDelete != 0 && s.Policy != protocol.RetainInterest
-	if removesByAge && (ttl == 0 || s.Retention < ttl) {
+	if s.ExpiresAtRetention(queue) && (ttl == 0 || s.Retention < ttl) {
 		return s.Retention
 	}
 	return ttl
+}
+
+// ExpiresAtRetention reports whether the topic's retention is a time to live for a queue.
+func (s *Settings) ExpiresAtRetention(queue *protocol.SubscriptionSpec) bool {
+	if queue.Name != jobwire.SQSSubscription || settingrules.Retains("", queue) {
+		return false
+	}
+	return s.Retention > 0 && s.Cleanup&protocol.CleanupDelete != 0 && s.Policy != protocol.RetainInterest
 }
 
 // ttlIsSQSPeriod reports whether an SQS gateway of release 0.10.0 or earlier has created the topic. It stored

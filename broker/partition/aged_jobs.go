@@ -1,9 +1,6 @@
 package partition
 
-import (
-	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/protocol/jobwire"
-)
+import "github.com/millrace-mq/millrace/broker/catalog"
 
 // AgedJobs counts unfinished jobs that have outlived their queue's time to live, by the topic's setting that gives it.
 // A job counts twice if both settings would have to be raised.
@@ -28,7 +25,7 @@ func (p *Core) CountAgedJobs(aged *AgedJobs, was *catalog.Settings, cut, now int
 		if ttl == settings.TTL {
 			aged.ByTTL += jobs
 		}
-		if ttl == settings.Retention && q.spec.Name == jobwire.SQSSubscription {
+		if ttl == settings.Retention && settings.ExpiresAtRetention(&q.spec) {
 			aged.ByRetention += jobs
 		}
 	}
