@@ -168,7 +168,7 @@ func TestSchemaRefusesNothingThatWasAccepted(t *testing.T) {
 		_, err = c.PutCron(ctx, cron)
 		require.NoError(t, err)
 		testenv.Sleep(3 * time.Minute)
-		require.Equal(t, []string{"id", "repeated", "delayed", "cron"}, values(t, c, "t"))
+		require.Equal(t, []string{"id", "repeated", "delayed"}, values(t, c, "t"), "the occurrences of a schedule are new messages")
 		check, err := raw.Of(c).CheckSchema(ctx, "t", []byte(integers), 2)
 		require.NoError(t, err)
 		require.EqualValues(t, 3, check.Failed)
