@@ -275,10 +275,7 @@ func checkQueueLookups(tree []*source) []string {
 // looksUpQueue recognizes a lookup by generation, a call of findQueue, and the comparison in a search by name.
 func looksUpQueue(n ast.Node) bool {
 	isName := func(e ast.Expr) bool { return strings.HasSuffix(types.ExprString(e), ".spec.Name") }
-	isConstant := func(e ast.Expr) bool {
-		text := types.ExprString(e)
-		return strings.HasPrefix(text, "settingrules.") || text == "jobwire.SQSSubscription"
-	}
+	isConstant := func(e ast.Expr) bool { return strings.HasPrefix(types.ExprString(e), "settingrules.") }
 	switch n := n.(type) {
 	case *ast.IndexExpr:
 		return strings.HasSuffix(types.ExprString(n.X), ".queues")
