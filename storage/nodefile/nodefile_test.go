@@ -25,7 +25,7 @@ func TestAMemberOfFormat2KeepsItsIdentityOverARun(t *testing.T) {
 	n, err := nodefile.Read(disk)
 	require.NoError(t, err)
 	want := member
-	want.Level = 8
+	want.Level = 9
 	require.Equal(t, want, n)
 }
 

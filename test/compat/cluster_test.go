@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -78,7 +79,11 @@ func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 				nodes, err := filepath.Glob(filepath.Join(dir, "*", "NODE"))
 				require.NoError(t, err)
 				for _, node := range nodes {
-					requireSound(t, filepath.Dir(node), f.format)
+					data, format := filepath.Dir(node), f.format
+					if filepath.Base(data) == "data3" {
+						format = cmp.Or(f.third, format)
+					}
+					requireSound(t, data, format)
 				}
 				c := openCluster(t, dir)
 				cl := c.Client(admin)

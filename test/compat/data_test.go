@@ -33,11 +33,13 @@ import (
 type fixture struct {
 	name     string
 	format   int  // of its NODE files
+	third    int  // the format of data3/NODE, if that member was left on an older release
 	killed   bool // otherwise stopped
 	features bool // featureclient ran twice
 	since030 bool // so did since030 of the script
 
-	formats formats // of its release
+	formats formats          // of its release
+	keyHash protocol.KeyHash // of its new topics
 }
 
 var (
@@ -56,7 +58,8 @@ var (
 func fixturesSince030(names ...string) (list []fixture) {
 	for _, r := range releasesSince("0.3.0") {
 		for _, name := range names {
-			f := fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true, formats: formatsOf(r)}
+			f := fixture{name: r.Version + "/" + name, format: memberFormat(r, 4), killed: name != "clean", features: true, since030: true}
+			f.formats, f.keyHash = formatsOf(r), keyHashOf(r)
 			if name != "cluster" {
 				f.format = standaloneFormat(r, 4)
 			}
@@ -95,6 +98,23 @@ func formatsOf(r Release) formats {
 
 // standaloneFormat returns the format of NODE that a release gives to a standalone broker.
 func standaloneFormat(r Release, ofFeatures int) int { return cmp.Or(formatsOf(r).node, ofFeatures) }
+
+// memberFormat returns the format of NODE that a release gives to a new member of a cluster. Since 0.10.0, that is the
+// format of the release before, whatever features are in use.
+func memberFormat(r Release, ofFeatures int) int {
+	if r.Since("0.10.0") {
+		return formats090.node
+	}
+	return ofFeatures
+}
+
+// keyHashOf returns the key_hash that a release gives to new topics.
+func keyHashOf(r Release) protocol.KeyHash {
+	if r.Since("0.10.0") {
+		return protocol.KeyHashMurmur2
+	}
+	return protocol.KeyHashXXH64
+}
 
 // eachArchive runs a test on an unpacked archive of each release since a version, just after it was written.
 func eachArchive(t *testing.T, since, name string, test func(t *testing.T, dir string)) {
@@ -305,7 +325,7 @@ user app`)
 		l.add("prices/0@%d %c=%d-(20000 zeros) []", 6+n, 'a'+n%3, 3+n/3) // compaction took the first two rounds
 	}
 	if !strings.HasPrefix(f.name, "0.1.0/") {
-		addSpread(l)
+		addSpread(l, f.keyHash)
 		// Since 0.2.0, topics compact includes the active segment, so it also took the third round.
 		maps.DeleteFunc(l, func(fact string, _ bool) bool {
 			return strings.HasPrefix(fact, "prices/") && strings.Contains(fact, "=3-")
@@ -321,12 +341,12 @@ user app`)
 }
 
 // addSpread adds the messages that make-data.sh sends through the journal.
-func addSpread(l Listing) {
+func addSpread(l Listing, hash protocol.KeyHash) {
 	var ends [4]int
 	for round := 1; round <= 30; round++ {
 		for k := range 8 {
 			key := fmt.Sprint("k", k)
-			p := protocol.PartitionOf([]byte(key), 4)
+			p := hash.Partition([]byte(key), 4)
 			l.add("spread/%d@%d %s=round %d []", p, ends[p], key, round)
 			ends[p]++
 		}

@@ -59,7 +59,7 @@ func TestKafkaDataOpensWhole(t *testing.T) {
 		requireSound(t, data, standaloneFormat(r, 4))
 		requireKafkaData(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
 
-		requireSound(t, member, 2)
+		requireSound(t, member, memberFormat(r, 2))
 		c := clustertest.New(t, clustertest.Options{})
 		c.NewNodeWith(member).Start()
 		c.Settle()

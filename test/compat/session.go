@@ -436,6 +436,7 @@ func (s *session) standalone(brokerBinary, cli string) (err error) {
 		s.commands(cli, onlineRewinds),
 		s.requests(broker.API, requestsDeclarations),
 		s.commands(cli, onlineDeclarations),
+		s.requests(broker.API, requestsTenants),
 		s.commands(cli, cleanup),
 		broker.stop(),
 	)

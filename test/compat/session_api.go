@@ -223,6 +223,19 @@ var requestsDeclarations = []string{
 	`POST /topics/prices/compact {"wait":true}`,
 }
 
+// requestsTenants uses key_rate, the routes that show a topic's newest messages and busiest keys, the preview of a
+// queue's deletion, and a schedule that is run by hand.
+var requestsTenants = []string{
+	`POST /topics {"name":"calls"}`,
+	`POST /topics/calls/queues {"name":"dialers","settings":{"key_rate":"2/s"}}`,
+	`POST /topics/calls/messages?key=ann first`,
+	`GET /topics/calls/newest`,
+	`GET /topics/calls/keys`,
+	`GET /topics/calls/queues/dialers/deletion`,
+	`PUT /topics/calls/cron/leap {"cron":"0 9 29 2 *","value":"v"}`,
+	`POST /topics/calls/cron/leap/run`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 

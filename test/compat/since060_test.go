@@ -116,7 +116,7 @@ func TestOpenTransactionsOfTheReleaseTimeOut(t *testing.T) {
 
 func TestUnfinishedWorkOfTheReleaseContinuesInACluster(t *testing.T) {
 	eachArchiveWithRelease(t, "0.6.0", "unfinished-cluster", func(t *testing.T, r Release, dir string) {
-		for name, format := range map[string]int{"data": formatsOf(r).node, "data2": 4, "data3": 4} { // the first was standalone
+		for name, format := range map[string]int{"data": formatsOf(r).node, "data2": memberFormat(r, 4), "data3": memberFormat(r, 4)} { // the first was standalone
 			data := filepath.Join(dir, name)
 			requireUnfinishedFiles(t, r, data, format)
 			require.Regexp(t, fmt.Sprintf("^millrace cluster %d ", formatsOf(r).cluster), firstLine(t, data, "CLUSTER"))

@@ -57,9 +57,9 @@ func TestFiltersOfTheReleaseContinueTheirBacklog(t *testing.T) {
 		})
 	})
 	t.Run("log", func(t *testing.T) {
-		eachArchive(t, "0.7.0", "unexamined", func(t *testing.T, dir string) {
+		eachArchiveWithRelease(t, "0.7.0", "unexamined", func(t *testing.T, r Release, dir string) {
 			member := filepath.Join(dir, "member")
-			requireSound(t, member, 2)
+			requireSound(t, member, memberFormat(r, 2))
 			requireUnexamined(t, member)
 			require.Empty(t, glob(t, member, "topics", "backlog.*", "0", "*.state"))
 			c := clustertest.New(t, clustertest.Options{})

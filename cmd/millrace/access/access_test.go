@@ -140,8 +140,8 @@ func TestOnlyAChangeRaisesAnOldDataDirectory(t *testing.T) {
 
 	code, _, errs = run(dir, "s3cret", "user", "add", "app", "--new-password", "-")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, stored("NODE"), "millrace node 8 ")
-	require.Contains(t, stored("NODE.prev"), "millrace node 8 ")
+	require.Contains(t, stored("NODE"), "millrace node 9 ")
+	require.Contains(t, stored("NODE.prev"), "millrace node 9 ")
 	require.Contains(t, stored("ACCESS"), "sha512")
 	for rights, resource := range map[string]string{"kafka:read": "topic:t", "write": "certificate:ann"} {
 		code, _, errs = run(dir, "", "acl", "add", "app", rights, resource)
