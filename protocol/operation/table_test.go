@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 	"github.com/millrace-mq/millrace/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
@@ -56,6 +57,7 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 	flags := map[protocol.Opcode]uint16{
 		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce,
+		protocol.OpTopicAlter:         uint16(settingrules.ReorderAll),
 		protocol.OpTopicDescribe:      protocol.DescribeIdentity | protocol.DescribeCleanup,
 		protocol.OpScheduleCancel:     protocol.CancelFreeIDs | protocol.CancelOne,
 		protocol.OpSubscriptionPurge:  protocol.PurgeDelayed,

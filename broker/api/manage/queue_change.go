@@ -22,9 +22,8 @@ import (
 func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, declared *protocol.SubscriptionSpec) (protocol.SubscriptionSpec, error) {
 	change := settingrules.CompleteQueue(topic, queue, declared)
 	isRetain := func(s protocol.Setting) bool { return s.ID == protocol.SettingRetain }
-	retain := slices.IndexFunc(change.Settings, isRetain)
-	resetsRetain := retain >= 0 && !slices.ContainsFunc(declared.Settings, isRetain)
-	if !resetsRetain {
+	mayBeDefault := queue.Settings.Get(protocol.SettingRetain) == 0 && !slices.ContainsFunc(declared.Settings, isRetain)
+	if !mayBeDefault {
 		return change, nil
 	}
 	var reply settingrules.LabelReply
@@ -32,7 +31,8 @@ func CompleteQueue(ctx context.Context, cl *client.Client, topic string, queue, 
 		return change, err
 	}
 	if !settingrules.Retains(reply.Labels[settingrules.ShareGroup], declared) {
-		change.Settings[retain].Value = 0
+		// The change names that default even if it resets nothing, so that the setting does not look like one that stays.
+		change.Settings = append(slices.DeleteFunc(change.Settings, isRetain), protocol.Setting{ID: protocol.SettingRetain})
 	}
 	return change, nil
 }
