@@ -6,7 +6,7 @@ package annotate
 var Messages = []MessageSpec{
 	{"Position", "a position in a partition, resolved by the broker", []MessageField{
 		{"kind", "u8", "position kind", "", nil},
-		{"value", "u64", "", "offset, count or time, depending on kind; otherwise 0", nil},
+		{"value", "u64", "", "offset, count or time, depending on kind; otherwise 0, or 1 for a new queue that must start at the oldest message even if a namesake was deleted", nil},
 	}},
 	{"Error", "describes a refused request: what happened and, if a limit was exceeded, the value, the limit and its setting. It is the payload of a RESPONSE or ACK with a status, and of GOAWAY; the code is in the header", []MessageField{
 		{"detail", "str", "", "what happened, with names; at most 1,024 bytes, like setting and hint", nil},

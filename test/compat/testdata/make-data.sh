@@ -237,7 +237,7 @@ job_round() {
 store_jobs() {
 	start
 	seq 1100 | m produce mail
-	m consume mail --queue q -n 1100 --count
+	m consume mail --queue q -n 1100
 	m subs set mail q rate=100/m
 	job_round 0
 	stop TERM
