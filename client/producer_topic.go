@@ -286,7 +286,7 @@ func (t *topic) routeWaiting(w *waitingMessage, reply *protocol.OpenReply) {
 	case l == nil: // the topic was aborted; the error is delivered through an existing pipeline
 		l = t.pipeline(0)
 		err = &DeliveryError{Topic: t.name, Partition: n, Reason: ErrClosed}
-	case reply.MaxMessage != 0 && w.m.size() > int(reply.MaxMessage):
+	case !t.p.cfg.oversized && reply.MaxMessage != 0 && w.m.size() > int(reply.MaxMessage):
 		err = tooLarge(w.m.size(), reply.MaxMessage)
 	default:
 		if err = l.addWaiting(w); errors.Is(err, ErrClosed) {
