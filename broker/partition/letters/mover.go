@@ -23,6 +23,7 @@ import (
 //
 // Ownership: safe for concurrent use.
 type Mover struct {
+	steady  func() int64 // ns since any moment
 	pending *wait.Pool[*Sender]
 	turn    env.LongLock // held during a round, so that no message is moved twice at a time
 
@@ -33,8 +34,9 @@ type Mover struct {
 const concurrentGroupLetters = 4
 
 // NewMover returns a Mover without work.
-func NewMover() *Mover {
-	return &Mover{pending: wait.NewPool[*Sender](), turn: env.NewLongLock(), groupTurns: make(env.LongLock, concurrentGroupLetters)}
+func NewMover(steady func() int64) *Mover {
+	return &Mover{steady: steady, pending: wait.NewPool[*Sender](), turn: env.NewLongLock(),
+		groupTurns: make(env.LongLock, concurrentGroupLetters)}
 }
 
 // Request makes the next round move the dying messages of s.
@@ -62,14 +64,15 @@ func (m *Mover) Run(ctx context.Context) {
 // Partitions that ask meanwhile take part, but Move does not wait for them to finish.
 func (m *Mover) Move(ctx context.Context) (left bool) {
 	var awaited map[*Sender]bool
-	var retryAt time.Time
+	retryAt := m.steady()
 	for {
-		began := time.Now()
-		retries := !began.Before(retryAt)
+		began := m.steady()
+		retries := began >= retryAt
 		busy, left := m.round(ctx, retries)
 		// A failure can take a whole timeout, so the other queues get at least as long before the next attempt.
 		if retries {
-			retryAt = time.Now().Add(max(env.RetryPause, time.Since(began)))
+			now := m.steady()
+			retryAt = now + max(int64(env.RetryPause), now-began)
 		}
 		if awaited == nil {
 			awaited = busy

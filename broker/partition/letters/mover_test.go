@@ -14,6 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+func steadyTime() int64 { return time.Now().UnixNano() }
+
 // movedLog is logOfThree with what a Mover needs to report on it.
 func movedLog(t *testing.T) *partlog.Log {
 	log := logOfThree(t)
@@ -43,7 +45,7 @@ func (f *flood) MarkDead(context.Context, uint32, []queue.Dying) error {
 }
 
 func TestALetterDoesNotWaitForABusyQueueToRunOut(t *testing.T) {
-	mover := NewMover()
+	mover := NewMover(steadyTime)
 	busy, quiet := &flood{batches: 100}, &flood{batches: 1}
 	quietSender, leftWhenServed := NewSender(movedLog(t), quiet), 0
 	busy.afterEach = func() { mover.Request(quietSender) }
@@ -58,7 +60,7 @@ func TestALetterDoesNotWaitForABusyQueueToRunOut(t *testing.T) {
 func TestOnlyAFewLettersOfGroupsAreInMemoryAtOnce(t *testing.T) {
 	for maxMessageBytes, want := range map[uint32]int{1 << 20: concurrentGroupLetters, 20 << 20: 1} {
 		synctest.Test(t, func(t *testing.T) {
-			mover, admitted := NewMover(), make(chan func(), 10)
+			mover, admitted := NewMover(steadyTime), make(chan func(), 10)
 			for range cap(admitted) {
 				go func() {
 					if release, err := mover.admitGroupLetter(t.Context(), maxMessageBytes); err == nil {
@@ -89,7 +91,7 @@ func (f *failing) Target(context.Context, string) (Topic, error) {
 
 func TestAFailingQueueDoesNotSlowEveryRoundOfTheOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		mover, log := NewMover(), movedLog(t)
+		mover, log := NewMover(steadyTime), movedLog(t)
 		stuck, busy := &failing{route: route{dying: []queue.Dying{{}}}}, &flood{batches: 100, afterEach: func() {}}
 		mover.Request(NewSender(log, stuck))
 		mover.Request(NewSender(movedLog(t), busy))
