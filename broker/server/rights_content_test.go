@@ -112,7 +112,8 @@ func TestTheRightToRedriveToGroupsDoesNotCoverQueues(t *testing.T) {
 		}
 		toGroup := frame((*protocol.Prelude).RedriveToGroup, "totals")
 		toQueue := frame((*protocol.Prelude).RedriveOnlyFor, "q")
-		require.Nil(t, redrive("group", toGroup))
+		// The rights suffice, so the request gets as far as the partition, where no member of the group has read.
+		require.Contains(t, redrive("group", toGroup).Detail, "last reader in the group")
 		for _, refused := range []*protocol.Error{redrive("queue", toQueue), redrive("both", toGroup, toQueue)} {
 			require.NotNil(t, refused)
 			require.Equal(t, protocol.Denied, refused.Code)

@@ -58,7 +58,7 @@ func startAlbum(t *testing.T, b *brokertest.Broker, finish <-chan struct{}) {
 			return d.ThenIn(ctx, "builder", next)
 		},
 		"split": func(ctx context.Context, d *client.Delivery) error {
-			return d.Batch(ctx, []client.Message{typedJob("good"), typedJob("bad"), typedJob("slow")}, typedJob("bind"))
+			return d.Batch(ctx, []client.Message{typedJob("good"), typedJob("bad"), typedJob("slow")}, typedJob("bind").AllowingFailedParts())
 		},
 		"good": func(ctx context.Context, d *client.Delivery) error { return d.AckWithResult(ctx, "a.jpg") },
 		"bad":  func(ctx context.Context, d *client.Delivery) error { return d.Dead(ctx, "no \x1b[2J photo") },

@@ -46,7 +46,7 @@ func TestArgumentsBeginAsTheirRowSays(t *testing.T) {
 			fields = fields[1:]
 		}
 		if row.Named != operation.NoName && row.Named != operation.Custom {
-			require.Contains(t, []string{"name str", "group str", "spec cronspec"}, fields[0].Name+" "+fields[0].Type, row.Name)
+			require.Contains(t, []string{"name str", "group str", "queue str", "spec cronspec"}, fields[0].Name+" "+fields[0].Type, row.Name)
 		}
 		if row.Route == operation.EachPartition {
 			require.Equal(t, "CleanupReply", annotate.ResultOf(protocol.Opcode(row.Opcode)).Name, row.Name)

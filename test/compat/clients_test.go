@@ -122,6 +122,8 @@ exec "$NODE" test/client.test.js`,
 
 // outdatedTests are the tests of the released clients that expect a default which the changelog replaces.
 var outdatedTests = []string{
+	// A callback does not run after a dead part, unless it allows that.
+	"test_the_worker_command",
 	// The jobs that a new filter excludes become dead letters.
 	"test_a_new_filter_applies_to_the_backlog",
 	"a new filter is applied to the backlog, and a handler sees the header that it has read",

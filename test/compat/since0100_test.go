@@ -46,9 +46,12 @@ func TestGroupLettersOfTheReleaseReturnOnlyToTheirGroup(t *testing.T) {
 			topic := "readings-" + round
 			group, err := c.JoinGroup("totals-"+round, []string{topic})
 			require.NoError(t, err)
+			before := workAsGroup(t, group) // this shows the broker that the group's reader is no Kafka client
+			group, err = c.JoinGroup("totals-"+round, []string{topic})
+			require.NoError(t, err)
 			_, err = group.Redrive(t.Context(), client.RedriveOptions{})
 			require.NoError(t, err)
-			require.Equal(t, []string{"bad-redriven", "bad-waiting"}, workAsGroup(t, group))
+			require.Equal(t, []string{"bad-redriven", "bad-waiting"}, append(before, workAsGroup(t, group)...))
 			require.Equal(t, []string{"bad-redriven", "bad-waiting", "good"}, valuesFrom(t, c, topic, 0))
 		}
 	})

@@ -129,7 +129,15 @@ func (u unfinished) finishFlows() {
 			require.NoError(t, err)
 		}
 	}
-	require.Equal(t, []string{"inner part#1", "inner callback#1", "callback#1"}, workOn(t, u.c, topic, "q", 3))
+	ran := workOn(t, u.c, topic, "q", 3)
+	// Release 0.6.0 did not record dead parts, so they count as lost, and the callback needs a redrive.
+	if len(ran) == 2 {
+		isCallback := func(letter *client.Record) bool { return string(letter.Value) == "callback" }
+		_, err := q.Redrive(ctx, client.RedriveOptions{Filter: isCallback})
+		require.NoError(t, err)
+		ran = append(ran, workOn(t, u.c, topic, "q", 1)...)
+	}
+	require.Equal(t, []string{"inner part#1", "inner callback#1", "callback#1"}, ran)
 	callback, err := q.Wait(ctx, openFlow)
 	require.NoError(t, err)
 	require.Equal(t, "acked", callback.State.String())

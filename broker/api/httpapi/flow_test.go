@@ -41,7 +41,8 @@ func (a *api) endOne(leased reply, i int, verb string, fields ...string) reply {
 }
 
 func batchOf(parts ...string) string {
-	return `"batch":{"callback":{"value":"callback"},"parts":[` + strings.Join(parts, ",") + `]}`
+	const callback = `{"value":"callback","headers":{"x-allow-failed-parts":"yes"}}`
+	return `"batch":{"callback":` + callback + `,"parts":[` + strings.Join(parts, ",") + `]}`
 }
 
 func TestOneHandleFollowsAChainThroughPartitionsTopicsAndDelays(t *testing.T) {

@@ -40,7 +40,8 @@ var isolationCases = []testCase{
 		s.queue("other")
 		delayed := s.publish(Message{Value: "reminder", Delay: time.Hour})
 		_, err := s.in.Status(s.Context(), s.at, Lookup{Queue: "q", Receipt: delayed, Cancel: true})
-		require.ErrorContains(s, err, "the queue other")
+		require.NoError(s, err)
+		s.status(Lookup{Queue: "q", Receipt: delayed}, "cancelled", 0)
 		s.status(Lookup{Queue: "other", Receipt: delayed}, "delayed", 0)
 	}},
 }
