@@ -65,7 +65,7 @@ func NewRuntime(c env.Config) *Runtime {
 		Relays:      transactions.NewRelays(),
 		backfills:   wait.NewPool[*Core](),
 		freedSlots:  wait.NewPool[*queueHandle](),
-		DeadLetters: letters.NewMover(c.Clock.Steady)}
+		DeadLetters: letters.NewMover(node.Clock.Steady)}
 }
 
 // UseQueuePeers lets each queue consult its other partitions.
