@@ -41,8 +41,7 @@ func (a *api) endOne(leased reply, i int, verb string, fields ...string) reply {
 }
 
 func batchOf(parts ...string) string {
-	const callback = `{"value":"callback","headers":{"x-allow-failed-parts":"yes"}}`
-	return `"batch":{"callback":` + callback + `,"parts":[` + strings.Join(parts, ",") + `]}`
+	return `"batch":{"callback":{"value":"callback"},"parts":[` + strings.Join(parts, ",") + `]}`
 }
 
 func TestOneHandleFollowsAChainThroughPartitionsTopicsAndDelays(t *testing.T) {
@@ -73,7 +72,9 @@ func TestACallbackStartsAfterEveryKindOfEnd(t *testing.T) {
 	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
 		a := on[1]
 		a.createQueue("t", "other", "")
-		a.endOne(a.startFlow(""), 0, "ack", batchOf(`{"value":"a"}`, `{"value":"b"}`, `{"value":"c"}`, `{"value":"d","ttl":"1s"}`, `{"value":"e"}`))
+		const lenient = `{"value":"callback","headers":{"x-allow-failed-parts":"yes"}}`
+		const five = `[{"value":"a"},{"value":"b"},{"value":"c"},{"value":"d","ttl":"1s"},{"value":"e"}]`
+		a.endOne(a.startFlow(""), 0, "ack", `"batch":{"callback":`+lenient+`,"parts":`+five+`}`)
 		testenv.Sleep(2 * time.Second)
 		parts := a.next("a b c e")
 		large := strings.Repeat("é", 1<<19)
