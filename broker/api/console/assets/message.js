@@ -13,7 +13,7 @@ function bytesOf(object, name) {
 
 const hex = data => Array.from(data, b => b.toString(16).padStart(2, '0')).join(' ');
 
-const keyEnd = 8; // characters
+const keyEnd = 6; // characters
 
 // keyText shows a key. A long one is cut before its end, because keys often differ only there.
 function keyText(key, limit) {

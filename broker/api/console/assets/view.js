@@ -7,6 +7,7 @@ import { time } from './format.js';
 const maxScannedTopics = 100;
 // In seconds. A load is also slow when the broker waits for a failed node, and then a current list matters most.
 const maxScanPause = 15;
+const maxCostlyPause = 30;
 // In seconds. After a load has taken so long, a region says how old its content is.
 const slowLoad = 5;
 
@@ -45,7 +46,7 @@ export class View {
   // visible, or with seconds = 0 only after an error or refresh. It is not redrawn while a row's details are open.
   // With scans, a slow load makes the pause longer, to 100 times its duration or maxScanPause,
   // and a broker with many topics is read again only on request.
-  // With costly, a slow load makes the pause longer in the same way, but without a limit.
+  // With costly, a slow load makes the pause longer in the same way, up to maxCostlyPause.
   // A region that may be out of date says so, unless its content is fixed.
   live(seconds, load, render, { scans = false, costly = false, fixed = false } = {}) {
     const region = stack(h('p.empty', { 'aria-busy': 'true' }, 'Loading…'));
@@ -67,7 +68,7 @@ export class View {
           if (turn !== latest) return;
           const rest = (performance.now() - began) / 10;
           if (scans) pause = manual ? 0 : Math.max(pause, Math.min(rest, maxScanPause));
-          if (costly) pause = Math.max(pause, rest);
+          if (costly) pause = Math.max(pause, Math.min(rest, maxCostlyPause));
           const text = JSON.stringify([data]);
           const heldBack = text !== shown && !forced && region.querySelector('.detail');
           if (heldBack) showAge('It has changed, but is not redrawn while a row is open.');

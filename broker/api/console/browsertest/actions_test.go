@@ -181,8 +181,8 @@ func schedules(t *testing.T, b *browser, c *client.Client) {
 		require.NoError(t, err)
 	}
 	b.click("aside a", "Schedules")
-	b.see("tr", "settlementpayments30 2 * * * Europe/Berlinactivein ")
-	b.until(`/ago|now/.test(find('tr', 'digest').cells[6].textContent)`)
+	b.see("tr", "settlement of\u00a0payments30 2 * * * Europe/Berlinactivein ")
+	b.until(`/ago|now/.test(find('tr', 'digest').cells[5].textContent)`)
 	b.click("td button", "Pause")
 	b.see("tr:has(.badge.warn)", "digest")
 	b.screenshots("schedules")

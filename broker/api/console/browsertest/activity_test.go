@@ -158,7 +158,7 @@ func TestPagesShowThatANodeFailed(t *testing.T) {
 	b.see(".note", "Groups or their topics may be missing")
 	b.screenshot("groups-incomplete")
 	for i, page := range [][2]string{
-		{"/queues", "shippingordersUnavailable"},
+		{"/queues", "shipping of\u00a0ordersUnavailable"},
 		{"/topics", "orders3≥"},
 		{"/topics/orders", "Newest 2 messages"},
 		{"/topics/orders/delayed", "The available partitions have none."},

@@ -211,7 +211,7 @@ func topicAdministration(t *testing.T, b *browser, server *broker) {
 
 func queue(t *testing.T, b *browser, server *broker) {
 	b.open("/queues")
-	b.see("tr", "maileremailsNo worker043")
+	b.see("tr", "mailer of\u00a0emailsNo worker043")
 	b.screenshot("queues")
 	b.click("main a", "mailer")
 	b.see(".tiles", "Ready43")

@@ -13,9 +13,12 @@ import (
 // holdRequests delays the page's requests whose URL contains text, until releaseRequests or failRequests.
 func (b *browser) holdRequests(text string) {
 	b.until(`(window.held = [], window.realFetch ??= fetch, window.fetch = (url, options) => url.includes(%s)
-		? new Promise(answer => held.push({ answer, send: () => realFetch(url, options) }))
+		? new Promise(answer => document.body.dataset.held = held.push({ answer, send: () => realFetch(url, options) }))
 		: realFetch(url, options))`+" && true", text)
 }
+
+// awaitHeld waits for a held request that follows another one.
+func (b *browser) awaitHeld() { b.until(`held.length > 0`) }
 
 // releaseRequests sends the held requests, and returns their number.
 func (b *browser) releaseRequests() string {
@@ -63,6 +66,7 @@ func slowRequest(t *testing.T, b *browser, c *client.Client) {
 	openPublish(t, b, c, "slow")
 	b.holdRequests("slow/messages?priority")
 	b.click("dialog button", "Publish")
+	b.awaitHeld()
 	b.see("button:disabled", "Cancel")
 	b.press("Escape", "", 27)
 	b.press("Escape", "", 27) // the browser does not let a page refuse this one
@@ -97,6 +101,7 @@ func failingRequest(t *testing.T, b *browser, c *client.Client) {
 	openPublish(t, b, c, "failing")
 	b.holdRequests("failing/messages?priority")
 	b.click("dialog button", "Publish")
+	b.awaitHeld()
 	b.press("Escape", "", 27)
 	b.failRequests()
 	b.see("dialog [role=alert]", "may or may not have been made")

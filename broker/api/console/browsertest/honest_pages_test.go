@@ -30,6 +30,7 @@ func TestAnOpenTabShowsNewDeadLettersAndTellsTheirErrorsApart(t *testing.T) {
 	publishEmpty(t, server.Client, 1)
 	work(t, server.Client, "t", "q", 1, succeed, client.MaxAttempts(1))
 	b := startBrowser(t, server.url())
+	b.until(`(performance.now = () => 0, true)`) // a slow load would lengthen the pause
 	// No timer of the page that waits for more than 15 s ever fires.
 	b.until(`(start => (window.setTimeout = (f, ms) => start(f, ms > 15000 && f.name === 'run' ? 1e9 : ms), true))(setTimeout)`)
 	b.open("/topics/t/queues/q/dead-letters")

@@ -68,8 +68,8 @@ func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
 	const topic, value = "/topics/" + billingTopic, `|{"invoice":"in_71`
 	for _, page := range []struct{ name, path, wanted string }{
 		{"topics", "/topics", ""},
-		{"messages", topic, "550e8400-e29b" + value},
-		{"letter-messages", topic + ".dlq", "550e8400-e29b" + value},
+		{"messages", topic, "550e8400|440000" + value},
+		{"letter-messages", topic + ".dlq", "550e8400|440000" + value},
 		{"topic-partitions", topic + "/partitions", ""},
 		{"topic-queues", topic + "/queues", ""},
 		{"topic-keys", topic + "/keys", ""},
