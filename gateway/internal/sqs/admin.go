@@ -249,7 +249,12 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 				other, harm, retentionCommand(name, current, given))
 		}
 	}
-	return x.ask(protocol.OpTopicAlter, 0, name, given, nil)
+	changes := slices.Clone(given)
+	// The ttl is an earlier gateway's copy of the period. A broker of 0.10.0 would keep it, and apply it to all queues.
+	if stored, _ := current.Get(protocol.SettingTTL); stored != ttl {
+		changes = append(changes, protocol.Setting{ID: protocol.SettingTTL, Value: 0})
+	}
+	return x.ask(protocol.OpTopicAlter, 0, name, changes, nil)
 }
 
 // deleteQueue serves DeleteQueue by deleting the queue's topic. It refuses if other queues or consumer groups would

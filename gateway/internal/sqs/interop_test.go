@@ -200,6 +200,10 @@ func TestRetentionPeriodEndsOnlyTheMessagesOfTheSQSQueue(t *testing.T) {
 			e.send(queues[name], "order")
 		}
 		require.Empty(t, e.set(queues["prolonged"], "MessageRetentionPeriod", "120"))
+		must(c.CreateTopic(ctx, "longer", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 120_000},
+			{ID: protocol.SettingRetention, Value: 120_000}, {ID: protocol.SettingMaxMessageBytes, Value: 1<<20 + 128<<10}}, false))
+		_, err := e.CreateQueue(ctx, &sdk.CreateQueueInput{QueueName: new("longer"), Attributes: map[string]string{"MessageRetentionPeriod": "60"}})
+		require.ErrorContains(t, err, "retention=60s ttl=0")
 		testenv.Sleep(61 * time.Second)
 		require.Empty(t, e.receive(queues["new"], 0))
 		require.Empty(t, e.receive(queues["released"], 0))

@@ -75,8 +75,11 @@ func (x *exchange) readersOf(topic string) (all jobwire.Readers, err error) {
 func retentionCommand(topic string, current, given protocol.TopicSettings) string {
 	seconds := given[0].Value / 1000
 	command := fmt.Sprintf("millrace topics set %s retention=%ds", topic, seconds)
-	if sharedTTL(current) == 0 {
+	switch ttl, _ := current.Get(protocol.SettingTTL); {
+	case ttl == 0:
 		return command
+	case madeForQueue(current):
+		return command + " ttl=0"
 	}
 	return fmt.Sprintf("%s ttl=%ds", command, seconds)
 }
