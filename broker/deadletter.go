@@ -81,11 +81,11 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 	if _, err := to.noteOrigin(t.Topic); err != nil {
 		return nil, err
 	}
-	b.publishNamesake(to)
 	spec := to.letterQueueSpec()
 	if _, _, err := to.subscribe(ctx, &spec, true); err != nil && !errors.Is(err, protocol.Exists) { // Exists: a user gave it other settings
 		return nil, err
 	}
+	b.publishNamesake(to)
 	return b.catalog.letters(to, t.Topic), nil
 }
 

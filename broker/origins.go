@@ -63,7 +63,7 @@ func (b *Broker) publishOrigins() {
 }
 
 // namesake returns T if t is T.dlq and may hold its dead letters, which is not recorded. That is so if T exists, or if t has
-// got letters that no recorded origin explains. Otherwise t merely has such a name.
+// got any letters, since T may have been deleted. Otherwise t merely has such a name.
 func (t *Topic) namesake() (source string, found bool) {
 	source, found = strings.CutSuffix(t.name, protocol.DeadLetterSuffix)
 	if !found {
@@ -74,7 +74,7 @@ func (t *Topic) namesake() (source string, found bool) {
 	}
 	for _, value := range t.subs.byGen.Range {
 		if value.(*subscription).name == settingrules.DeadLetterQueue {
-			return source, len(t.originTopics()) == 0
+			return source, true
 		}
 	}
 	return "", false

@@ -17,11 +17,11 @@ func TestATopicNamedLikeADeadLetterTopicHasAnOriginOnlyIfItMayHoldItsLetters(t *
 	watch()
 	require.Empty(t, origins)
 
-	for _, name := range []string{"orders.dlq", "mailer.dlq"} {
-		_, err := hooks.DeadLetterTopic(t.Context(), name)
+	for _, source := range []topicHooks{hooks, {obtain(t, b, "sales").topic}} {
+		_, err := source.DeadLetterTopic(t.Context(), "orders.dlq")
 		require.NoError(t, err)
 	}
-	want := map[string][]string{"orders.dlq": {"orders"}, "mailer.dlq": {"orders"}}
+	want := map[string][]string{"orders.dlq": {"sales", "orders"}}
 	require.Equal(t, want, origins)
 
 	require.NoError(t, b.Delete("orders"))
