@@ -233,8 +233,8 @@ func (c flowCheck) mayHaveEnded(j *FlowJob, cancels []Call, t time.Duration) boo
 		if c.mayHaveEndedUnrun(j, cancels, t) || j.mayHaveDied(t) || c.mayBeReplaced(j) {
 			return true
 		}
-		if !j.mayHaveSettled(t) || j.Next == nil {
-			return j.mayHaveSettled(t)
+		if !c.mayHaveSettled(j, t) || j.Next == nil {
+			return c.mayHaveSettled(j, t)
 		}
 	}
 }
@@ -246,7 +246,7 @@ func (c flowCheck) checkStatus(first *FlowJob, cancels []Call, s FlowStatus, rul
 		if c.fits(j, cancels, s) {
 			return
 		}
-		if !j.mayHaveSettled(s.End) {
+		if !c.mayHaveSettled(j, s.End) {
 			break
 		}
 	}
@@ -267,7 +267,7 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 			return r.Ending != nil && r.Ending.PossibleBy(s.End) && resultFits && (winner == nil || winner == r)
 		})
 	case StateDead:
-		rejected := j.Ending == Rejects && j.mayHaveSettled(s.End)
+		rejected := j.Ending == Rejects && c.mayHaveSettled(j, s.End)
 		exhausted := slices.ContainsFunc(c.attemptLimits(j), func(limit int) bool { return limit > 0 && s.Attempts >= limit })
 		expired := c.DeadExpired && c.mayExpire(j, s.End)
 		repaired := j != c.flow.First && j.confirmedRun(s.Start) != nil && !s.OfPart
@@ -280,7 +280,7 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 	case StateExpired:
 		return winner == nil && c.mayExpire(j, s.End)
 	case StateWaiting:
-		return j.Next != nil && j.mayHaveSettled(s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start) || c.flow.wasRedriven())
+		return j.Next != nil && c.mayHaveSettled(j, s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start) || c.flow.wasRedriven())
 	case StateSettled, StateUnknown:
 		return false
 	}
@@ -301,9 +301,13 @@ func (j *FlowJob) confirmedRun(t time.Duration) *FlowRun {
 }
 
 // mayHaveSettled reports whether a handler can have ended the job by t.
-func (j *FlowJob) mayHaveSettled(t time.Duration) bool {
+func (c flowCheck) mayHaveSettled(j *FlowJob, t time.Duration) bool {
+	lastAttempt := j.MaxAttempts
+	if slices.Contains(c.attemptLimits(j), 1) {
+		lastAttempt = 1
+	}
 	return slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
-		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt >= j.MaxAttempts)
+		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt >= lastAttempt)
 	})
 }
 
