@@ -2,6 +2,7 @@ package queues_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -388,7 +389,8 @@ func TestAnOrderedSubscriptionWithSeveralLanesIsRedriven(t *testing.T) {
 }
 
 func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
-	for _, into := range []string{"t", "other"} {
+	for _, into := range []string{"", "t", "other"} {
+		destination := cmp.Or(into, "t")
 		testenv.Run(t, func(t *testing.T) {
 			c := testenv.Start(t).Client()
 			noise := rand.NewChaCha8([32]byte{})
@@ -406,24 +408,28 @@ func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
 			store(t, c, append(letters, letterOf(0, incompressible)))
 			_, err := c.EnsureTopic(t.Context(), "other")
 			require.NoError(t, err)
-			_, err = c.AlterTopic(t.Context(), into, protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
+			_, err = c.AlterTopic(t.Context(), destination, protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
 			require.NoError(t, err)
 
 			_, err = c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Into: into})
-			if hasStoredThem := into == "t"; hasStoredThem {
+			if hasStoredThem := destination == "t"; hasStoredThem {
 				require.NoError(t, err)
 				want = append(want, incompressible)
 			} else {
 				require.ErrorIs(t, err, protocol.TooLarge)
 			}
 			var got []string
-			for r, err := range c.Read(t.Context(), into, client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
+			for r, err := range c.Read(t.Context(), destination, client.From(protocol.Start), client.Until(protocol.End), client.IncludeQueueOnly()) {
 				require.NoError(t, err)
 				_, counted := r.Headers.Get(client.HeaderRedriven)
 				require.True(t, counted)
 				got = append(got, string(r.Value))
 			}
-			require.Equal(t, want, got)
+			if into == "" {
+				require.Equal(t, want, got)
+			} else { // copies without a key are spread over the partitions
+				require.ElementsMatch(t, want, got)
+			}
 		})
 	}
 }
