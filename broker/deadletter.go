@@ -97,15 +97,18 @@ func letterRetention(source time.Duration) time.Duration {
 	return max(2*source, 14*24*time.Hour)
 }
 
-// followRetention gives TOPIC.dlq the retention that goes with the new one of t, which was before until now. A group that
-// reads t again needs its letters for as long as the records exist. A retention that a user has chosen is left alone.
+// followRetention lets TOPIC.dlq follow a rise of the retention of t, which was before until now. A group that reads t
+// again needs its letters for as long as the records exist. A retention that differs from the derived one is left alone.
+// None is shortened, because a user may have chosen the same value, and has not confirmed what that would remove.
 func (b *Broker) followRetention(t *Topic, before time.Duration) {
 	letterTopic, exists := b.topics.get(t.name + protocol.DeadLetterSuffix)
 	if !exists {
 		return
 	}
 	present, wanted := letterTopic.Settings().Retention, letterRetention(t.Settings().Retention)
-	if isDerived := present == letterRetention(before); !isDerived || present == wanted {
+	isDerived := present == letterRetention(before)
+	rises := present != 0 && (wanted == 0 || wanted > present)
+	if !isDerived || !rises {
 		return
 	}
 	change := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(wanted.Milliseconds())}}

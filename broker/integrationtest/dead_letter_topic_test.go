@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestADeadLetterTopicFollowsTheRetentionOfItsSource(t *testing.T) {
+func TestADeadLetterTopicFollowsOnlyALongerRetention(t *testing.T) {
 	const day = uint64(24 * time.Hour / time.Millisecond)
 	for _, nodes := range []int{1, 3} {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
@@ -27,7 +27,7 @@ func TestADeadLetterTopicFollowsTheRetentionOfItsSource(t *testing.T) {
 			}
 			require.EqualValues(s, 180, afterSetting("c", 90))
 			require.Zero(s, afterSetting("c", 0))
-			require.EqualValues(s, 14, afterSetting("c", 1))
+			require.Zero(s, afterSetting("c", 1), "a user may have chosen to keep the letters for good")
 			require.EqualValues(s, 1, afterSetting("c.dlq", 1))
 			require.EqualValues(s, 1, afterSetting("c", 365), "a user has chosen it")
 		})
