@@ -71,7 +71,7 @@ func TestRedriveDialogShowsRefusedLetters(t *testing.T) {
 	b.seeNo("dialog .note", "cannot")
 }
 
-func TestRedriveDialogReturnsALetterPastANewFilter(t *testing.T) {
+func TestARedriveSaysThatANewFilterExcludesALetter(t *testing.T) {
 	server := startBroker(t, t.TempDir(), nil)
 	ensureTopic(t, server.Client, "t", client.TopicPartitions(1))
 	publish(t, server.Client, client.Message{Topic: "t", Value: []byte("job")})
@@ -82,10 +82,7 @@ func TestRedriveDialogReturnsALetterPastANewFilter(t *testing.T) {
 	_, err := server.Client.AlterSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: "type=other"})
 	require.NoError(t, err)
 	b.click("main button", "Redrive all")
-	b.see("dialog .note.warn", "1 dead letter of t will return")
-	b.seeNo("dialog .note", "cannot")
-	b.click("dialog button", "Redrive")
-	b.see("#notices", "Redrove 1 dead letter.")
+	b.see("#notices", "the filter of queue q of t excludes this job")
 }
 
 func TestInMemoryNotice(t *testing.T) {

@@ -38,7 +38,7 @@ export function queueSummary(view, topic, name, lacks) {
   const load = async () => {
     // The counts include partitions that are not measured, but cannot be read without a quorum.
     const { counts, unavailable, match } = await view.get(target, { partial: true }).catch(() => ({}));
-    return { q: { ...await view.get(`${target}/activity`), topic, name }, described: { counts, unavailable, match } };
+    return { q: { ...await view.get(`${target}/activity`), topic, name, dead: counts?.dead }, described: { counts, unavailable, match } };
   };
   return view.live(2, load, ({ q, described }) =>
     h('div.summary', {}, diagnosisNote(q, queueDiagnosis(view, q, lacks)), countTiles(target, q, described), filterLine(target, described.match)));
