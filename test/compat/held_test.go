@@ -21,14 +21,14 @@ var (
 	heldBrokers = []fixture{
 		unfinishedUpgrade("0.9.0/held-0.3.0-killed", 4, formats{}),
 		unfinishedUpgrade("0.9.0/held-0.8.0-killed", formats080.node, formats080),
-		heldAt090("killed"),
+		upgradeFrom090("held-0.9.0-killed"),
 	}
 	heldClusters = []fixture{
 		unfinishedUpgrade("0.9.0/held-0.3.0-cluster", 4, formats{}),
 		unfinishedUpgrade("0.9.0/held-0.8.0-cluster", 4, formats080),
 		unfinishedUpgrade("0.9.0/member-old", 4, formats080),
 		unfinishedUpgrade("0.9.0/member-down", 4, formats080),
-		heldAt090("cluster"),
+		upgradeFrom090("held-0.9.0-cluster"),
 		leftAt090("member-old"),
 		leftAt090("member-down"),
 	}
@@ -38,16 +38,16 @@ func unfinishedUpgrade(name string, nodeFormat int, ofRelease formats) fixture {
 	return fixture{name: name, format: nodeFormat, killed: true, features: true, since030: true, formats: ofRelease}
 }
 
-// heldAt090 returns a fixture that 0.10.0 wrote from the start, so its topics have that release's key_hash.
-func heldAt090(name string) fixture {
-	f := unfinishedUpgrade("0.10.0/held-0.9.0-"+name, formats090.node, formats090)
+// upgradeFrom090 returns a fixture whose topic spread was created by 0.10.0, and so has that release's key_hash.
+func upgradeFrom090(name string) fixture {
+	f := unfinishedUpgrade("0.10.0/"+name, formats090.node, formats090)
 	f.keyHash = protocol.KeyHashMurmur2
 	return f
 }
 
 // leftAt090 returns a cluster of 0.9.0 in which two of three members have run 0.10.0.
 func leftAt090(name string) fixture {
-	f := unfinishedUpgrade("0.10.0/"+name, formats090.node, formats090)
+	f := upgradeFrom090(name)
 	f.third = 4
 	return f
 }

@@ -133,7 +133,9 @@ func handle(d *client.Delivery) error {
 	case "order unwanted":
 		return d.Batch(ctx, []client.Message{step("lost"), step("unwanted part")}, step("unwanted callback"))
 	case "order poster":
-		return d.Batch(ctx, []client.Message{step("printed"), step("smudged")}, step("frame"))
+		callback := step("frame") // it must run after the dead part, which needs this header from 0.11.0 on
+		callback.SetHeader("x-allow-failed-parts", []byte("yes"))
+		return d.Batch(ctx, []client.Message{step("printed"), step("smudged")}, callback)
 	case "order later":
 		return d.Then(ctx, client.Message{Value: []byte("reminder"), Delay: 24 * time.Hour})
 	case "printed":
