@@ -78,15 +78,15 @@ func TestAConfirmedFilterDiscardsTheBacklog(t *testing.T) {
 	})
 }
 
-func TestAQueueWithoutDeadLettersDeliversNoJobThatANewFilterExcludes(t *testing.T) {
+func TestAQueueWithoutDeadLettersKeepsTheJobsThatANewFilterExcludes(t *testing.T) {
 	withRecoveries(t, func(s *chunkSite, interrupt func()) {
 		s.queue(client.DeadLetters(protocol.NoDeadLetter))
 		s.sendEvents("waiting")
 		s.queue(client.Match("type=a"))
 		interrupt()
-		s.sendEvents("a")
-		require.Equal(s, []string{"a"}, s.received())
-		require.EqualValues(s, 1, s.counts().Dead)
+		s.queue(client.Match("type=a"), client.MaxAttempts(9))
+		s.sendEvents("later", "a")
+		require.Equal(s, []string{"waiting", "a"}, s.received())
 	})
 }
 

@@ -18,7 +18,7 @@ import (
 )
 
 // This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. The filter may be
-// a mistake, so those that do not match end like rejected jobs, as dead letters.
+// a mistake, so those that do not match become dead letters, and stay in a queue that keeps none.
 //
 // Only a user's confirmation discards them. That takes the same FILTER records as for new messages, about ranges that the
 // queue already has, so statuses and traces need nothing else.
@@ -49,7 +49,10 @@ func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 	if base >= end || q.backlogWaits() {
 		return 0, 0, false
 	}
-	from = q.firstUnsettled(base, end)
+	from = end
+	if q.discardsUnmatched() || q.keepsLetters() {
+		from = q.firstUnsettled(base, end)
+	}
 	q.backlog.Examined(base, from)
 	return from, end, true
 }
@@ -58,6 +61,8 @@ func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 func (q *queueState) discardsUnmatched() bool {
 	return q.part.topic.DiscardsBacklog(q.generation, q.spec.Match)
 }
+
+func (q *queueState) keepsLetters() bool { return q.spec.DeadLetter != protocol.NoDeadLetter }
 
 // firstUnsettled returns the first unsettled offset in [from, end), or end.
 func (q *queueState) firstUnsettled(from, end uint64) uint64 {
@@ -74,7 +79,7 @@ func (st *state) LogBacklog(generation uint32, step *filters.BacklogStep) (more 
 	case !q.canApply(step):
 	case q.discardsUnmatched():
 		q.discardUnmatched(step, q.examine(step))
-	default:
+	case q.keepsLetters():
 		q.deadLetterUnmatched(step, q.examine(step))
 	}
 	return q.backlogIsDue()

@@ -75,7 +75,7 @@ func PreviewQueueChange(ctx context.Context, cl *client.Client, topic string, qu
 func unmatchedWarning(queue *protocol.SubscriptionInfo, change *protocol.SubscriptionSpec) string {
 	jobs := display.Count(unfinished(&queue.Counts), "unfinished job")
 	if cmp.Or(change.DeadLetter, queue.Spec.DeadLetter) == protocol.NoDeadLetter {
-		return fmt.Sprintf("this change removes at most %s of %s: those that do not match the new filter", jobs, queue.Spec.Name)
+		return fmt.Sprintf("%s keeps no dead letters, so it still delivers at most %s although the new filter excludes them", queue.Spec.Name, jobs)
 	}
 	return fmt.Sprintf("this change makes dead letters of at most %s of %s: those that do not match the new filter", jobs, queue.Spec.Name)
 }
