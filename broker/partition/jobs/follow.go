@@ -62,7 +62,7 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 			}
 			continue
 		case f.moves.Has(jobwire.Steps|jobwire.Redrives|jobwire.Replacements) && j.mayHaveLostLink():
-			return j.finder.unknown("no longer has the record of how offset %d ended, so it is unknown whether its work has continued", j.Offset)
+			next, err = f.afterLostLink(ctx, j)
 		// A newer job with the same key has replaced this one.
 		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && hops < j.mostReplacements():
 			next, err = j.lastReplacement(ctx, &hops)
@@ -89,6 +89,19 @@ func (j *jobSearch) mayHaveLostLink() bool {
 	}
 	log := j.log.Storage
 	return log.RemovedFrom(logread.IndexOfOffset(log, j.Offset)).Links
+}
+
+// afterLostLink fails, unless the job is a withheld callback. That never had a record of its end, and the queue knows
+// what has become of it.
+func (f *follower) afterLostLink(ctx context.Context, j *jobSearch) (next uint64, err error) {
+	fate, _, err := j.readFate()
+	switch {
+	case err != nil:
+		return 0, err
+	case fate.Withheld:
+		return f.afterWithholding(ctx, j, fate)
+	}
+	return 0, j.finder.unknown("no longer has the record of how offset %d ended, so it is unknown whether its work has continued", j.Offset)
 }
 
 // mostReplacements is maxReplacements, unless a test has made all steps short.
