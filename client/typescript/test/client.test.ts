@@ -92,10 +92,11 @@ await test('a job of a deleted topic is unknown', async () => {
 
 await test('a new filter is applied to the backlog, and a handler sees the header that it has read', async () => {
   await client.ensureQueue('backlog', 'q');
-  await client.publish('backlog', 'unwanted', { headers: { type: 'b' } });
+  const unwanted = await client.publish('backlog', 'unwanted', { headers: { type: 'b' } });
   await client.request('POST', '/v1/topics/backlog/messages?header=type:a&header=type:b&header=x:1&header=x:2', {});
   const match = 'type=a,c.*';
   await client.ensureQueue('backlog', 'q', {}, { match });
+  assert.equal((await client.wait('backlog', 'q', unwanted, { signal: AbortSignal.timeout(30_000) })).state, 'dead');
   const { acked, filtered, ready } = await client.describeQueue('backlog', 'q');
   assert.deepEqual([acked, filtered, ready], [0, 0, 1]);
   assert.equal(await client.filterBacklog('backlog', 'q'), 0);
