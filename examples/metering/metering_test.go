@@ -78,7 +78,7 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 			shop.publish(client.Message{Topic: "usage", Key: []byte(tenant(0)), Value: []byte("three"), ID: "bad"})
 			shop.publish(client.Message{Topic: "usage", Key: []byte{0xff}, Value: []byte(`{"units":1}`), ID: "binary"})
 		case 1:
-			cluster.cli("topics", "set", "usage", "partitions=8")
+			cluster.cli("topics", "set", "usage", "partitions=8", "--allow-reorder") // totals do not depend on order
 			system.Await(t, "the new partitions are counted", func() bool {
 				return number(t, db, `SELECT count(*) FROM offsets WHERE next > 0`) > 4
 			})

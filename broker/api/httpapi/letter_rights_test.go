@@ -56,6 +56,9 @@ func TestAServiceRedrivesItsOwnLettersWithFewRights(t *testing.T) {
 		allow(access.ResourceGroup, "mine", protocol.RightDescribe)
 		service.ok(mine+"/redrive", `{"contains":"no such text"}`).has("selected", "0")
 		service.ok(mine+"/redrive", `{"preview":true}`).has("selected", "1").has("moved", "0")
+		service.do(mine+"/redrive", `{}`).problem(400, "BAD_REQUEST", "excludes this job") // it can now read the filter
+		_, err = s.admin.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "mine", Match: protocol.NoFilter})
+		require.NoError(t, err)
 		service.ok(mine+"/redrive", `{}`).has("moved", "1")
 		root.do("POST /v1/topics/t/queues/mistyped/redrive", `{}`).problem(404, "UNKNOWN_SUBSCRIPTION", "mistyped")
 	})
