@@ -32,7 +32,7 @@ LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 # Stack traces and profiles need no debug information. For a debugger, use plain go build.
 # The packages in TEST_ONLY are in neither program, and compile a third faster without inlining.
 GCFLAGS    := -gcflags=all=-dwarf=false
-TEST_ONLY  := $(addprefix github.com/millrace-mq/...,/testenv/... /sim/... /integrationtest /brokertest /docstest /oracletest) \
+TEST_ONLY  := $(addprefix github.com/millrace-mq/...,/testenv/... /sim/... /test/integration /test/client /brokertest /docstest /test/oracle) \
               $(addprefix github.com/,IBM/sarama segmentio/... jcmturner/... aws/aws-sdk-go-v2/service/sqs/...) \
               $(addprefix github.com/twmb/franz-go/pkg/,kgo kfake kadm)
 BUILDFLAGS := -trimpath $(GCFLAGS) $(foreach p,$(TEST_ONLY),'-gcflags=$(p)=-dwarf=false -l') '-toolexec=env GOGC=400'
@@ -67,7 +67,7 @@ release: build-broker ## Build archives, Debian packages, images and client pack
 
 release-test: release ## Test those files, upgrades of the chart, the workflows and go install (needs .ci/tools, and root or sudo)
 	PATH="$(CURDIR)/bin/tools:$$PATH" actionlint .github/workflows/*.yml
-	cd deploy/deploytest && $(GOTEST) -run '^TestRelease' $(if $(filter yes,$(NATIVE)),-skip HasEveryPlatform) \
+	cd test/deploy && $(GOTEST) -run '^TestRelease' $(if $(filter yes,$(NATIVE)),-skip HasEveryPlatform) \
 	  -exec "$$([ $$EUID = 0 ] || echo sudo -n) env TEST_REQUIRE_TOOLS=1 'PATH=$(CURDIR)/bin/tools:$$PATH'" . -release '$(VERSION)'
 	cd deploy/release && $(GOTEST) ./...
 
@@ -98,9 +98,9 @@ IN_WORKSPACE = $(GO) -C gateway
 ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := $(addprefix ../,test/docstest broker/integrationtest cmd/millrace storage broker/crashtest \
+LONGEST := $(addprefix ../,test/docstest test/integration cmd/millrace storage test/crash \
              broker/api/httpapi broker/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
-             broker/backup broker/server broker/simtest client broker/cluster/replica broker)
+             broker/backup broker/server test/powercut client broker/cluster/replica broker)
 
 # The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
 # SIMULATION=no then leaves these tests to make sim-test.
@@ -151,7 +151,7 @@ race: ## Run the tests in .ci/race.txt under the race detector (needs a C compil
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|group|config)$$|/(schedule|dedupe|trace)$$|/protocol(/annotate|/access|/scram)?$$|/test/(compat|docstest|housetest)$$|/internal/parse$$
 # Left to the single run in soak-race, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
-RACE_SLOW_PACKAGES := /(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/replay$$|/broker/repair$$|/bench$$
+RACE_SLOW_PACKAGES := /(powercut|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/replay$$|/broker/repair$$|/bench$$
 RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
@@ -189,17 +189,17 @@ compat-update: ## Remove those that CHANGELOG.md names under Unreleased from the
 	$(call check-listings,-update)
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
-	cd broker/api/httpapi/conformance && $(GOTEST) ./...
+	cd test/openapi && $(GOTEST) ./...
 
 console-test: ## Test the web console and event streams in browsers (needs Chromium, Firefox, npm and nginx)
-	cd broker/api/console/browsertest && $(GOTEST) ./...
+	cd test/browser && $(GOTEST) ./...
 
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
 .PHONY: kafka-test
 kafka-test: ## Compare the gateway with Apache Kafka, and run the Java client, Streams, Connect and MirrorMaker (needs .ci/tools kafka and sdk)
-	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '$(ONLY)' ./internal/oracletest
+	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '$(ONLY)' ./test/oracle
 
 .PHONY: packages sdk-lint sdk-test tasks-test
 packages: ## Build the Python wheel and the npm package into dist (needs .ci/tools sdk)
@@ -225,7 +225,7 @@ sdk-test: ## Install the Python and TypeScript packages and test them against re
 	$(GOTEST) -tags clients -run '^TestSDK' ./test/compat
 
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
-	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
+	cd gateway/test/watermill && $(GO) test -count=1 -timeout 30m ./...
 
 .PHONY: celery-proof
 celery-proof: ## Run TASKS Celery tasks through SQS on three nodes while a leader and a worker are killed (default 10000; needs .ci/tools)
@@ -233,11 +233,11 @@ celery-proof: ## Run TASKS Celery tasks through SQS on three nodes while a leade
 
 .PHONY: outbox-proof
 outbox-proof: ## Kill relays, a node and PostgreSQL under load, ROUNDS times (default 20; needs PostgreSQL)
-	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -run '^TestCopyEquals' ./internal/outboxtest -rounds $(or $(ROUNDS),20)
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -run '^TestCopyEquals' ./test/outbox -rounds $(or $(ROUNDS),20)
 
 .PHONY: outbox-bench
 outbox-bench: ## Measure the outbox relay with ROWS rows (default 1000000), and beside River with JOBS jobs (default 100000; STEADY=15m adds a steady load; needs PostgreSQL)
-	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' ./internal/outboxtest -rows $(or $(ROWS),1000000) -steady $(or $(STEADY),0)
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' ./test/outbox -rows $(or $(ROWS),1000000) -steady $(or $(STEADY),0)
 	cd examples/outbox && TEST_REQUIRE_TOOLS=1 $(GO) test $(GCFLAGS) -count=1 -vet=off -timeout 1h -v -run '^TestMeasure' . -jobs $(or $(JOBS),100000)
 
 .PHONY: sets-bench
@@ -248,7 +248,7 @@ examples-test: ## Test the tracing module and the example modules (they need Pos
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
 
 deploy-test: ## Run clusters as the Helm chart, Compose file and systemd drop-in specify (needs root and .ci/tools soak)
-	cd deploy/deploytest && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GOTEST) -parallel 5 ./...
+	cd test/deploy && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GOTEST) -parallel 5 ./...
 
 # The last line of releases.txt has the version and the commit of the newest release.
 PREVIOUS   = $(shell tail -n 1 internal/releases/releases.txt)
@@ -256,7 +256,7 @@ KUBERNETES = $(CURDIR)/bin/kubernetes
 
 .PHONY: kubernetes-test kubernetes-images
 kubernetes-test: kubernetes-images ## Follow the manual with the Helm chart on a real Kubernetes (needs root and .ci/tools kubernetes; ONLY=REGEXP)
-	cd deploy/deploytest && PATH="$(CURDIR)/bin/tools:$(CURDIR)/bin/tools/.kubernetes/bin:$$PATH" TEST_REQUIRE_TOOLS=1 \
+	cd test/deploy && PATH="$(CURDIR)/bin/tools:$(CURDIR)/bin/tools/.kubernetes/bin:$$PATH" TEST_REQUIRE_TOOLS=1 \
 		$(GO) test -count=1 -vet=off -timeout 2h -v -tags kubernetes -exec testdata/kubernetes.sh -run '^TestKubernetes$$/($(ONLY))' .
 
 # Each release gets a directory with its programs, its deployment files and its image.
@@ -276,38 +276,38 @@ kubernetes-images: build
 	done
 
 alerts-test: ## Run an ordinary day and the faults of the alerts under Prometheus (needs root and .ci/tools soak; ONLY=REGEXP)
-	cd deploy/deploytest && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v \
+	cd test/deploy && PATH="$(CURDIR)/bin/tools:$$PATH" TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v \
 		-tags alerts -parallel 5 -run '^TestAlerts.*$(ONLY)' .
 
 checker-test: ## Test the checks of cluster-proof with injected violations
-	cd broker/cluster/prooftest && $(GOTEST) ./check
+	cd test/proof && $(GOTEST) ./check
 
 cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time under load (needs root and .ci/tools soak; SEED=N, ONLY=REGEXP, LONG=PERCENT, MESSAGES=N)
-	cd broker/cluster/prooftest && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
+	cd test/proof && $(GO) test -vet=off -timeout 3h -v -run '^TestProof$$' -faults $(FAULTS) -clusters $(CLUSTERS) -seed $(SEED) \
 		-messages $(MESSAGES) -long $(LONG) -only '$(ONLY)'
 
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
-	cd broker/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
+	cd test/proof && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
 
 .PHONY: schema-registry-test
 schema-registry-test: ## Run the page "Use a schema registry" with Avro and Protobuf (needs .ci/tools registry)
-	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestSchemaRegistry$$' ./internal/oracletest -faults
+	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestSchemaRegistry$$' ./test/oracle -faults
 
 .PHONY: kafka-group-proof
 kafka-group-proof: ## Kill and freeze members, gateways and leaders under Kafka 4's group protocols (needs .ci/tools kafka)
-	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' -skip Transactions ./internal/oracletest -faults
+	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' -skip Transactions ./test/oracle -faults
 
 .PHONY: kafka-transaction-proof
 kafka-transaction-proof: ## Kill and freeze producers and servers under Kafka's transactional software (needs .ci/tools flink; ONLY=REGEXP)
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -tags clients -parallel 1 \
-		-run '^TestFaultsUnderTransactions$$/$(ONLY)' ./internal/oracletest -faults
+		-run '^TestFaultsUnderTransactions$$/$(ONLY)' ./test/oracle -faults
 
 .PHONY: debezium-proof
 debezium-proof: ## Rebuild a table from Debezium's changes while its password changes and servers are killed (needs PostgreSQL and .ci/tools debezium)
-	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestDebezium$$/$(ONLY)' ./internal/oracletest -faults
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestDebezium$$/$(ONLY)' ./test/oracle -faults
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
-	cd broker/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
+	cd test/proof && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
 
 stress: ## Run make test RUNS times beside two busy loops and count the failures (default 20)
 	@trap 'kill $$(jobs -p)' EXIT; \
@@ -335,7 +335,7 @@ soak-tests:
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) -C gateway test -count=1 -timeout 1h ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./test/compat
 	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./test/compat
-	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h -run Drained ./broker/crashtest
+	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h -run Drained ./test/crash
 
 # The first seed comes from the clock, so that no two runs share a seed.
 soak-sim:
@@ -381,7 +381,7 @@ fmt: ## Fail when a file is not gofmt-clean
 
 ALL_TAGS := compat,soak,clients,alerts,kubernetes
 EXAMPLES := client/tracing examples/metering examples/outbox
-MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release broker/cluster/prooftest broker/api/httpapi/conformance broker/api/console/browsertest
+MODULES  := . gateway gateway/test/watermill $(EXAMPLES) bench/peers test/deploy deploy/release test/proof test/openapi test/browser
 
 # The compiler and the analyzers spend less time on garbage collection.
 vet lint release: export GOGC := 300
@@ -439,18 +439,18 @@ models: ## Compare queues and delays with naive models, step by step (TIMES=15: 
 	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/partition/delays/schedule
 
 torture: ## Kill a broker LIVES times under the simulation's workloads, with a new broker after every 20 (default 5000)
-	MILLRACE_TORTURE_LIVES=$(LIVES) MILLRACE_TORTURE_SEED=$(SEED) $(GO) test -tags faults -count=1 -timeout 0 -v -run '^TestNothingIsLostByABrokerThatIsTortured$$' ./broker/crashtest
+	MILLRACE_TORTURE_LIVES=$(LIVES) MILLRACE_TORTURE_SEED=$(SEED) $(GO) test -tags faults -count=1 -timeout 0 -v -run '^TestNothingIsLostByABrokerThatIsTortured$$' ./test/crash
 
 powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk operation (default 100000: a few minutes)
-	MILLRACE_POWERCUT_IMAGES=$(IMAGES) MILLRACE_POWERCUT_SEED=$(SEED) MILLRACE_POWERCUT_FAILURES=0 $(GO) test -count=1 -timeout 0 -v -run '^TestNo(PowerCut|FailingOperation)BreaksAWholeBroker$$' ./broker/simtest
+	MILLRACE_POWERCUT_IMAGES=$(IMAGES) MILLRACE_POWERCUT_SEED=$(SEED) MILLRACE_POWERCUT_FAILURES=0 $(GO) test -count=1 -timeout 0 -v -run '^TestNo(PowerCut|FailingOperation)BreaksAWholeBroker$$' ./test/powercut
 
 overload: ## Overload a broker, and clusters in small containers; ONLY=Storm selects tests of clusters (30 minutes, ulimit -n 20000)
 ifndef ONLY
 	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
 endif
-	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./broker/cluster/overloadtest
-	cd gateway && MILLRACE_OVERLOAD=1 $(GO) test -count=1 -timeout 1h -v -run '$(ONLY)' ./internal/overloadtest
-	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestOverload.*($(ONLY))' ./internal/oracletest -faults
+	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./test/overload
+	cd gateway && MILLRACE_OVERLOAD=1 $(GO) test -count=1 -timeout 1h -v -run '$(ONLY)' ./test/overload
+	cd gateway && $(GO) test -count=1 -vet=off -v -tags clients -run '^TestOverload.*($(ONLY))' ./test/oracle -faults
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
 	$(GO) test -count=1 -vet=off ./test/housetest

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 // miscounted damages the number of records of a frame: bit 0 is that of 1.

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 // teller is a broker of one member that a test plays: it answers what can only be answered in one way, and

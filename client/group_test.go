@@ -11,10 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 func TestGroupMemberResumesAtTheCommitAndCommitsFinishedBatches(t *testing.T) {

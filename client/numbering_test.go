@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 // producerOf is who a scripted broker says that the producer is.

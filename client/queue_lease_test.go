@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 // leasedTogether receives two messages of one grant. next returns the following delivery.

@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 )
 
 // Nobody repeats these settlements. The message must return after the visibility, not after AutoExtend.

@@ -242,7 +242,7 @@ func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	require.EqualValues(t, 80, r.Partitions[0].End)
 }
 
-// The fixture is a backup of the topic t in broker/integrationtest/testdata/steps.tar.gz.
+// The fixture is a backup of the topic t in test/integration/testdata/steps.tar.gz.
 func TestArchiveOfFormat5IsRestored(t *testing.T) {
 	archive, err := os.ReadFile("testdata/format5.tar")
 	require.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The tests with databases are in gateway/internal/outboxtest, because this module links no driver.
+// The tests with databases are in gateway/test/outbox, because this module links no driver.
 
 var inserted = time.Date(2027, 1, 4, 12, 0, 0, 0, time.UTC)
 

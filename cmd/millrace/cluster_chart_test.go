@@ -30,7 +30,7 @@ func TestAwaitEndsWhenANodeAnswersOrAtItsLimit(t *testing.T) {
 	})
 }
 
-// deploy/deploytest runs the command against real nodes.
+// test/deploy runs the command against real nodes.
 func TestCheckMembersNeedsTheSameCountFromEveryNode(t *testing.T) {
 	node := func(stats string) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"stats":{%s}}`, stats) }))

@@ -7,11 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/clienttest"
 	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
 

@@ -1,5 +1,5 @@
 // Package release tests go install, and the sources for other platforms.
-// The tests of the files that build.sh writes are in deploy/deploytest.
+// The tests of the files that build.sh writes are in test/deploy.
 package release
 
 import (

@@ -28,8 +28,8 @@ var notRun = map[string]string{
 
 // runWhole names the file whose test runs every block of a page.
 var runWhole = map[string]string{
-	"move-from-kafka.md": "gateway/internal/oracletest/move_test.go",
-	"schema-registry.md": "gateway/internal/oracletest/registry_test.go",
+	"move-from-kafka.md": "gateway/test/oracle/move_test.go",
+	"schema-registry.md": "gateway/test/oracle/registry_test.go",
 }
 
 // sources joins the files that match a pattern.
@@ -48,7 +48,7 @@ func sources(t *testing.T, pattern string) (text string) {
 func runByScenarios(t *testing.T) map[string]bool {
 	call := regexp.MustCompile(`(?m)^[^#\n]*\b(?:follow ([\w-]+/[\w.-]+)|line ([\w-]+/[\w.-]+ \d+))`)
 	run := map[string]bool{}
-	for _, match := range call.FindAllStringSubmatch(sources(t, "deploy/deploytest/testdata/manual/*.bash"), -1) {
+	for _, match := range call.FindAllStringSubmatch(sources(t, "test/deploy/testdata/manual/*.bash"), -1) {
 		run[match[1]+match[2]] = true
 	}
 	return run
@@ -57,7 +57,7 @@ func runByScenarios(t *testing.T) map[string]bool {
 // otherTest returns the test outside TestManual that runs a block, if there is one.
 func otherTest(t *testing.T, b Block) string {
 	page := sources(t, "docs/operations/"+b.Page)
-	onKubernetes := sources(t, "deploy/deploytest/kubernetes*_test.go")
+	onKubernetes := sources(t, "test/deploy/kubernetes*_test.go")
 	switch {
 	case strings.Contains(page, "```sh\n"+b.Script+"```"):
 		return "TestEveryCommandOfTheDocumentsWorks"
@@ -102,7 +102,7 @@ func TestEveryOperatorBlockIsRun(t *testing.T) {
 		case excused(b.Name):
 			counts["not run"]++
 		default:
-			t.Errorf("no test runs %s: follow it in deploy/deploytest/testdata/manual, or give a reason in notRun", b.Name)
+			t.Errorf("no test runs %s: follow it in test/deploy/testdata/manual, or give a reason in notRun", b.Name)
 		}
 	}
 	assert.Equal(t, notRun, usedReasons, "remove the reasons that are no longer needed")

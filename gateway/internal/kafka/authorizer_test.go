@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/gateway/internal/acltest"
+	"github.com/millrace-mq/millrace/gateway/test/acltest"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 

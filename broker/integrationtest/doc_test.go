@@ -1,3 +1,0 @@
-// Package integrationtest tests the broker's packages in running brokers. Their own tests cannot start a broker
-// without compiling most of it a second time.
-package integrationtest

@@ -1,9 +1,0 @@
-//go:build race
-
-package simtest
-
-// What go test tries where nothing else is said: a share, as the race detector is slow.
-const (
-	imagesByDefault   = 200
-	failuresByDefault = 20
-)

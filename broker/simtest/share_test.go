@@ -1,9 +1,0 @@
-//go:build !race
-
-package simtest
-
-// What go test tries where nothing else is said.
-const (
-	imagesByDefault   = 300
-	failuresByDefault = 45
-)

@@ -1,3 +1,0 @@
-// Package outboxtest tests client/outbox and millrace-gateway outbox with real databases, whose drivers the main module
-// does not link.
-package outboxtest
