@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 )
 
 // firstSweepWait is how long Open waits for the first round of maintenance. A longer one continues afterwards.

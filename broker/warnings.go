@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/permission"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 )
 

@@ -15,9 +15,9 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/internal/netutil"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/jobtrack"
 )
 
 // Client is a connection to a broker or cluster. Producers and requests share one network connection,

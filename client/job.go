@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 

@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/flow"
-	"github.com/millrace-mq/millrace/protocol/jobtrack"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
 )

@@ -8,11 +8,11 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/cluster/replica"
-	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/monitor"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/broker/server/forward"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 

@@ -1,10 +1,10 @@
 package partition
 
 import (
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/meter"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/meter"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // A queue's account is the part of its diagnosis that says what happened to its messages in a recent window of time,

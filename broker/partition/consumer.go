@@ -5,12 +5,12 @@ import (
 	"math"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/meter"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/meter"
 	"github.com/millrace-mq/millrace/broker/partition/rate"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 const (

@@ -1,7 +1,7 @@
 package partition
 
 import (
-	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 

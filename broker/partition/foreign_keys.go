@@ -1,9 +1,9 @@
 package partition
 
 import (
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // foreignKeys lets a queue report that its limit for each key may be exceeded. The steps of a batch stay in one

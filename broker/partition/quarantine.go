@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // A suspect is a job whose lease was lost, so it may have killed its worker. A worker is given only a limited number of

@@ -2,8 +2,8 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/broker/code"
-	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 )
 
 // noteRefused records that an operation of a queue has failed with err, so that the queue's diagnosis can show why its

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/http"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
@@ -379,7 +379,7 @@ func TestDenyForEveryoneHidesTopicsFromHTTPAndNamesAreEscaped(t *testing.T) {
 		defer s.Close()
 		l, err := memnet.Listen("127.0.0.1:0")
 		require.NoError(t, err)
-		h := http.Start(l, http.Options{})
+		h := monitoring.Start(l, monitoring.Options{})
 		defer h.Close()
 		h.Attach(b, s)
 		web := nethttp.Client{Transport: &nethttp.Transport{DisableKeepAlives: true,

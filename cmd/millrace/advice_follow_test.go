@@ -23,7 +23,7 @@ var (
 		`broker/(cluster_node_)?(subscription|filter|own_events)`,
 		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
 		`cmd/millrace/(consume/queue|dlq|jobs|queues/|rewind|verb/matchflag)`,
-		`broker/api/(deadletter/|httpapi/filters)`,
+		`api/(deadletter/|httpapi/filters)`,
 		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
 		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/(backfill|delayed_job)|settingrules/(queue|filter|start|revision))`,
 	}, "|") + `)`)

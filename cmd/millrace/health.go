@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	report "github.com/millrace-mq/millrace/broker/health"
+	report "github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"

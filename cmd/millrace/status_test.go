@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/http"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -30,7 +30,7 @@ func httpGet(t *testing.T, b *brokertest.Broker, path string) (int, string) {
 	t.Helper()
 	l, err := memnet.Listen("127.0.0.1:0")
 	require.NoError(t, err)
-	s := http.Start(l, http.Options{Detail: true})
+	s := monitoring.Start(l, monitoring.Options{Detail: true})
 	defer func() { require.NoError(t, s.Close()) }()
 	s.Attach(b.Broker, b.Server)
 	c := nethttp.Client{Transport: &nethttp.Transport{DisableKeepAlives: true,
@@ -74,7 +74,7 @@ func agreedProblems(t *testing.T, b *brokertest.Broker) []string {
 		require.Equal(t, well || path == "/varz", code == 200, path)
 		answer := decodeJSON[struct {
 			Status   string
-			Problems []http.Problem
+			Problems []monitoring.Problem
 		}](t, body)
 		texts := []string{}
 		for _, p := range answer.Problems {

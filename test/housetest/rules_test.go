@@ -34,13 +34,13 @@ var rules = []rule{
 }
 
 // layers is the order of imports, from the top: a package may import its own layer and those below it. A package
-// belongs to the longest entry that its path starts with. A package whose name ends in "test" is test support.
+// belongs to the longest entry that its path starts with.
 var layers = [][]string{
-	{"test", "gateway/test"},
+	{"test", "gateway/test", "broker/brokertest"},
 	{"gateway"},
 	{".", "cmd", "bench", "deploy"},
 	{"broker/node"},
-	{"broker/api", "broker/backup"},
+	{"api", "broker/backup"},
 	{"broker/cluster"},
 	{"broker", "broker/backup/backupfile", "broker/cluster/meta", "broker/cluster/clusterapi", "broker/cluster/leadercall"},
 	{"client"},
@@ -51,9 +51,6 @@ var layers = [][]string{
 
 // layerOf returns the position in layers of a package's directory, or -1.
 func layerOf(dir string) int {
-	if strings.HasSuffix(dir, "test") && dir != "storage/latest" {
-		return 0
-	}
 	for {
 		layer := slices.IndexFunc(layers, func(entries []string) bool { return slices.Contains(entries, dir) })
 		if dir = path.Dir(dir); layer >= 0 || dir == "." {
@@ -69,7 +66,7 @@ func mayImport(from, to int) bool {
 	case from == client:
 		return to >= client && to != layerOf("storage")
 	case to == client:
-		return from <= layerOf("broker/api")
+		return from <= layerOf("api")
 	}
 	return to >= from
 }
@@ -153,7 +150,7 @@ func checkModules(tree []*source) []string {
 
 // pure are the state machines, codecs and tables. They do no I/O and do not read the clock.
 var pure = []string{
-	"broker/auth", "broker/config", "broker/partition/producers/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/partition/delays/schedule", "broker/partition/traces/trace",
+	"broker/auth", "broker/config", "broker/diagnosis/activity", "broker/partition/producers/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/partition/delays/schedule", "broker/partition/traces/trace",
 	"broker/wait", "broker/group/classic", "broker/partition/recurring/cron", "broker/partition/ids/idtable", "broker/cluster/meta", "broker/partition/coordinator/txncoord", "broker/partition/tracker/txnstate",
 }
 
@@ -161,7 +158,7 @@ var pure = []string{
 var impureProtocol = []string{"protocol/authn", "protocol/wiregen"}
 
 // pureFiles matches the state machines that share a package with their drivers.
-var pureFiles = regexp.MustCompile(`^(broker/api/lease/picker|broker/partition/env/wall_clock)`)
+var pureFiles = regexp.MustCompile(`^(api/lease/picker|broker/partition/env/wall_clock)`)
 
 func isPure(s *source) bool {
 	isMessages := strings.HasPrefix(s.dir, "protocol/") && !slices.Contains(impureProtocol, s.dir)
@@ -214,7 +211,8 @@ func checkClock(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
 		inStorage := layerOf(s.dir) == layerOf("storage") && s.dir != "storage/vfs" && s.dir != "storage/diskwatch" // they face the system
-		if s.test || !inStorage && !isPure(s) && s.dir != "broker" && !strings.HasPrefix(s.dir, "broker/partition") {
+		inCore := s.dir == "broker" || s.dir == "broker/diagnosis/meter" || strings.HasPrefix(s.dir, "broker/partition")
+		if s.test || !inStorage && !inCore && !isPure(s) {
 			continue
 		}
 		for _, n := range uses(s, "time", "Now", "Since", "Until") {

@@ -4,9 +4,9 @@ package api
 import (
 	"net"
 
-	"github.com/millrace-mq/millrace/broker/api/console"
-	"github.com/millrace-mq/millrace/broker/api/httpapi"
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/api/console"
+	"github.com/millrace-mq/millrace/api/httpapi"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/server"
 )

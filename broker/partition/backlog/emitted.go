@@ -3,9 +3,9 @@ package backlog
 import (
 	"fmt"
 
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // A handler that publishes to its own topic holds a part of the backlog, so a full partition must accept what it emits.

@@ -3,8 +3,8 @@ package tracker
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // longTransaction is the age from which a transaction that delays readers is reported.

@@ -2,10 +2,10 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/monitor"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/monitor"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 var _ = serve(protocol.OpSubscriptionActivity, func(c *call, m *protocol.SubscriptionName) (Reply, error) {

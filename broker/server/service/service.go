@@ -17,9 +17,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
+	"github.com/millrace-mq/millrace/broker/diagnosis/monitor"
 	"github.com/millrace-mq/millrace/broker/group/coordinator"
-	"github.com/millrace-mq/millrace/broker/health"
-	"github.com/millrace-mq/millrace/broker/monitor"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"

@@ -9,7 +9,7 @@ import (
 	"os"
 	"path"
 
-	"github.com/millrace-mq/millrace/broker/health"
+	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )

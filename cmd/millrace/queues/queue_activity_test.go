@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 )
 
 func TestSQSClientsOfOneAddressAreCounted(t *testing.T) {

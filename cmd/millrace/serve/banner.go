@@ -11,7 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/config"
-	report "github.com/millrace-mq/millrace/broker/health"
+	report "github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/node/member"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"

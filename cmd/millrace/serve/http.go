@@ -9,14 +9,14 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 )
 
 // startHTTP serves health and metrics before the broker opens. It returns nil if listen.http is off, or if its default
 // address is in use, so that a second broker on a machine still starts. A socket from the service manager replaces the
 // address.
-func startHTTP(cfg *config.Config, build Build, log *slog.Logger, m *metrics.Meters, passed net.Listener) (*http.Server, error) {
+func startHTTP(cfg *config.Config, build Build, log *slog.Logger, m *metrics.Meters, passed net.Listener) (*monitoring.Server, error) {
 	if passed == nil && cfg.Listen.HTTP == "off" {
 		return nil, nil
 	}
@@ -32,7 +32,7 @@ func startHTTP(cfg *config.Config, build Build, log *slog.Logger, m *metrics.Met
 	default:
 		return nil, fmt.Errorf("listen.http: cannot listen at %s: %w; name another address with --http, or --http off", cfg.Listen.HTTP, err)
 	}
-	return http.Start(l, http.Options{Log: log, Meters: m, Version: build.Version, Revision: build.Revision, GoVersion: runtime.Version(),
+	return monitoring.Start(l, monitoring.Options{Log: log, Meters: m, Version: build.Version, Revision: build.Revision, GoVersion: runtime.Version(),
 		Detail: cfg.Metrics.Detail == "topic", MaxSeries: cfg.Metrics.MaxSeries}), nil
 }
 

@@ -20,8 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/broker/config"
-	"github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/node/member"
 	"github.com/millrace-mq/millrace/broker/server"
@@ -140,9 +140,9 @@ type running struct {
 	build     Build
 	disk      vfs.FS
 	node      *node.Node
-	member    *member.Member // nil = standalone
-	http      *http.Server   // nil = there is none
-	admin     *adminSocket   // nil = there is none
+	member    *member.Member     // nil = standalone
+	http      *monitoring.Server // nil = there is none
+	admin     *adminSocket       // nil = there is none
 	gateway   gatewayState
 	meters    *metrics.Meters
 	apiAddr   string // empty = no HTTP API

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/activity"
 )
 
 // HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.

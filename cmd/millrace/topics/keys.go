@@ -8,8 +8,8 @@ import (
 	"io"
 	"strconv"
 
-	"github.com/millrace-mq/millrace/broker/api/jobs"
-	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/api/jobs"
+	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"

@@ -3,7 +3,7 @@ package verb
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 )

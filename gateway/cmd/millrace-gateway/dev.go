@@ -12,8 +12,8 @@ import (
 	"syscall"
 
 	"github.com/millrace-mq/millrace/broker/config"
-	brokerhttp "github.com/millrace-mq/millrace/broker/http"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/broker/node/api"
 	brokerserver "github.com/millrace-mq/millrace/broker/server"
@@ -94,7 +94,7 @@ func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
 // serveHealth serves the health checks and metrics of the embedded broker of dev at addr. It returns a nil server if
 // addr is off. optional says that addr is only the default. If that port is in use, perhaps by another instance, the
 // command goes on without health checks instead of failing.
-func serveHealth(g *gateway, n *node.Node, addr string, optional bool) (*brokerhttp.Server, error) {
+func serveHealth(g *gateway, n *node.Node, addr string, optional bool) (*monitoring.Server, error) {
 	if addr == off || addr == "" {
 		return nil, nil
 	}
@@ -106,7 +106,7 @@ func serveHealth(g *gateway, n *node.Node, addr string, optional bool) (*brokerh
 	if err != nil {
 		return nil, err
 	}
-	web := brokerhttp.Start(socket, brokerhttp.Options{Log: g.log, Meters: n.Options.Server.Meters, Version: version, Revision: revision, GoVersion: runtime.Version()})
+	web := monitoring.Start(socket, monitoring.Options{Log: g.log, Meters: n.Options.Server.Meters, Version: version, Revision: revision, GoVersion: runtime.Version()})
 	web.Attach(n.Broker, n.Server)
 	return web, nil
 }

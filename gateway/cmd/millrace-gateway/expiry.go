@@ -10,7 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
-	brokerhttp "github.com/millrace-mq/millrace/broker/http"
+	"github.com/millrace-mq/millrace/broker/monitoring"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/textfile"
 )
@@ -76,7 +76,7 @@ func (g *gateway) checkConfig() error {
 // health is the answer of /healthz, in the broker's format.
 type health struct {
 	Status   string               `json:"status"` // ok or unwell
-	Problems []brokerhttp.Problem `json:"problems"`
+	Problems []monitoring.Problem `json:"problems"`
 	Notices  []string             `json:"notices,omitempty"`
 }
 
@@ -95,7 +95,7 @@ func (s *status) healthz(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (h *health) addProblem(check, text string) {
-	h.Problems = append(h.Problems, brokerhttp.Problem{Check: check, Text: text})
+	h.Problems = append(h.Problems, monitoring.Problem{Check: check, Text: text})
 }
 
 // write sets the status from the problems, and sends the response.
@@ -105,7 +105,7 @@ func (h *health) write(w http.ResponseWriter) {
 		h.Status = "unwell"
 		w.WriteHeader(http.StatusServiceUnavailable)
 	} else {
-		h.Status, h.Problems = "ok", []brokerhttp.Problem{} // a list in JSON, and not null
+		h.Status, h.Problems = "ok", []monitoring.Problem{} // a list in JSON, and not null
 	}
 	_ = json.NewEncoder(w).Encode(h) // the client has gone
 }

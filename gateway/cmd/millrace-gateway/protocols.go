@@ -10,7 +10,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/api/httplimit"
+	"github.com/millrace-mq/millrace/api/httplimit"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

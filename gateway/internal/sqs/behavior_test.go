@@ -17,7 +17,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
-	"github.com/millrace-mq/millrace/broker/api/lease"
+	"github.com/millrace-mq/millrace/api/lease"
 	"github.com/millrace-mq/millrace/broker/node"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"

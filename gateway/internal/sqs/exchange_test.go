@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/api/httplimit"
+	"github.com/millrace-mq/millrace/api/httplimit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/httplimit"
-	"github.com/millrace-mq/millrace/broker/api/lease"
-	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/api/httplimit"
+	"github.com/millrace-mq/millrace/api/lease"
+	"github.com/millrace-mq/millrace/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -16,9 +16,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/httplimit"
-	"github.com/millrace-mq/millrace/broker/api/lease"
-	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/api/httplimit"
+	"github.com/millrace-mq/millrace/api/lease"
+	"github.com/millrace-mq/millrace/api/native"
 	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/memory/clientmem"

@@ -3,8 +3,8 @@ package sqs
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/broker/api/lease"
-	"github.com/millrace-mq/millrace/broker/api/native"
+	"github.com/millrace-mq/millrace/api/lease"
+	"github.com/millrace-mq/millrace/api/native"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

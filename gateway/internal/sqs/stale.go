@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/api/jobs"
-	"github.com/millrace-mq/millrace/broker/api/lease"
+	"github.com/millrace-mq/millrace/api/jobs"
+	"github.com/millrace-mq/millrace/api/lease"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )

@@ -3,7 +3,7 @@ package workload
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/api/manage"
+	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )

@@ -3,7 +3,7 @@ package workload
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/protocol/activity"
+	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/test/sim/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	apijobs "github.com/millrace-mq/millrace/broker/api/jobs"
+	apijobs "github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
