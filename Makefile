@@ -436,7 +436,7 @@ corpus: ## Update the checked-in corpus with the inputs that fuzzing has found o
 
 # TIMES=1 is what make test does: 70,500 steps of queues, 320,000 of the timing wheel, 20,000 of its tickets.
 models: ## Compare queues and delays with naive models, step by step (TIMES=15: over a million steps of each; SEED=N)
-	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/partition/delays/schedule
+	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/partition/delays/delaystate
 
 torture: ## Kill a broker LIVES times under the simulation's workloads, with a new broker after every 20 (default 5000)
 	MILLRACE_TORTURE_LIVES=$(LIVES) MILLRACE_TORTURE_SEED=$(SEED) $(GO) test -tags faults -count=1 -timeout 0 -v -run '^TestNothingIsLostByABrokerThatIsTortured$$' ./test/crash

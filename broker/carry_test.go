@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/partition/delays"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv/soak"
@@ -493,7 +493,7 @@ type meddled struct {
 	meddle func()
 }
 
-func (m *meddled) View(f func(*schedule.Book) error) error {
+func (m *meddled) View(f func(*delaystate.Book) error) error {
 	if m.at--; m.at == 0 {
 		m.meddle()
 	}
@@ -533,7 +533,7 @@ func TestWhatChangesBetweenReadingAndCarryingIsLeftAlone(t *testing.T) {
 		b = open(t, at(disk, &c))
 		p = obtain(t, b, "t")
 		for i, want := range map[uint64]int64{tickets[2]: 3, tickets[3]: 99, tickets[4]: 5} {
-			require.NoError(t, p.Inspect().Relocation().View(func(book *schedule.Book) error {
+			require.NoError(t, p.Inspect().Relocation().View(func(book *delaystate.Book) error {
 				ticket, _, here := book.Get(i)
 				require.True(t, here)
 				require.Equal(t, start+want*second, ticket.Due)

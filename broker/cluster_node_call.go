@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/nodeop"

@@ -6,7 +6,7 @@ import (
 	"maps"
 
 	"github.com/millrace-mq/millrace/broker/code"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -32,7 +32,7 @@ func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Deliver
 			return err
 		}
 		if !m.cluster.HasTopic(to.ID) {
-			return transactions.ErrTargetDeleted
+			return txncommit.ErrTargetDeleted
 		}
 		if t = m.topics.withID(to.ID); t == nil {
 			return code.AtTopic(to.Topic, errors.New("this node could not create the topic yet"))

@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 )
 
 // PublishCron publishes the occurrences of recurring schedules that Tick has fired, and reports whether there were
@@ -22,7 +22,7 @@ func (t topicHooks) AppendOccurrences(ctx context.Context, n uint32, frames []by
 func (b *Broker) cronCounts() (schedules, blocked uint64) {
 	for _, t := range b.Topics() {
 		if parts := t.Partitions(); len(parts) > 0 {
-			s, n := parts[recurring.Partition].Cron().Counts()
+			s, n := parts[cron.Partition].Cron().Counts()
 			schedules, blocked = schedules+s, blocked+n
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -15,13 +15,13 @@ func (p *Partition) internals() partition.Internals { return p.Inspect().Interna
 
 // table is the partition's producers as a checkpoint has them.
 func (p *Partition) table() (hex string) {
-	p.Inspect().Producers(func(d *dedupe.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
+	p.Inspect().Producers(func(d *producerstate.Table) { hex = fmt.Sprintf("%x", d.AppendSnapshot(nil)) })
 	return hex
 }
 
 // knowsProducer reports whether a PRODUCER_INIT without a claim would find an epoch.
 func (p *Partition) knowsProducer(id uint64) (known bool) {
-	p.Inspect().Producers(func(d *dedupe.Table) {
+	p.Inspect().Producers(func(d *producerstate.Table) {
 		epoch, _, err := d.Begin(protocol.ProducerInit{ProducerID: id})
 		known = err != nil || epoch > 1
 	})

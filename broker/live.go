@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnidstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settings"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -40,7 +40,7 @@ func (l *Live) complete() {
 		l.CompactRate = 64 << 20
 	}
 	l.TransactionMaxTimeout = cmp.Or(l.TransactionMaxTimeout, txn.DefaultMaxTimeout)
-	l.TransactionIDRetention = cmp.Or(l.TransactionIDRetention, txncoord.Retention)
+	l.TransactionIDRetention = cmp.Or(l.TransactionIDRetention, txnidstate.Retention)
 }
 
 // Reconfigure replaces the live options. Lowering a limit below current use removes nothing.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -179,10 +179,10 @@ func TestSequencesWrapAround(t *testing.T) {
 	p := obtain(t, b, "t")
 	const end = 1<<32 - 1
 	send(t, p, plainly(t, 7, 0, 0, 1))
-	p.Inspect().Producers(func(d *dedupe.Table) {
+	p.Inspect().Producers(func(d *producerstate.Table) {
 		saved := d.AppendSnapshot(nil)
 		binary.BigEndian.PutUint32(saved[32:], end-2) // four thousand million records later
-		*d = dedupe.Table{Limit: protocol.MaxProducers}
+		*d = producerstate.Table{Limit: protocol.MaxProducers}
 		require.NoError(t, d.Restore(saved))
 	})
 	require.Equal(t, []string{"[1+2]", "[3+2]", "[5+1]", "[1+2*]", "[3+2*]", "[5+1*]"}, send(t, p, plainly(t, 7, 0, end-2, 2), plainly(t, 7, 0, end, 2), plainly(t, 7, 0, 1, 1),
@@ -260,20 +260,20 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	var c clock
 	b := open(t, at(disk, &c))
 	p := obtain(t, b, "t")
-	p.Inspect().Producers(func(d *dedupe.Table) { d.Limit, d.Spare = 3, 0 })
+	p.Inspect().Producers(func(d *producerstate.Table) { d.Limit, d.Spare = 3, 0 })
 	for id := uint64(1); id <= 3; id++ {
 		send(t, p, plainly(t, id, 0, 0, 1))
 	}
 	send(t, p, plainly(t, 1, 0, 1, 1))
 	require.Equal(t, []string{"THROTTLED from 0"}, send(t, p, plainly(t, 4, 0, 0, 1)), "the others may have to send again")
-	c.ns.Add(int64(dedupe.Settle) + 1)
+	c.ns.Add(int64(producerstate.Settle) + 1)
 	send(t, p, plainly(t, 4, 0, 0, 1))
 	require.Equal(t, []string{"OUT_OF_SEQUENCE from 0", "[3+1*]", "[2+1*]", "[4+1*]"}, send(t, p, plainly(t, 2, 0, 1, 1), plainly(t, 1, 0, 1, 1), plainly(t, 3, 0, 0, 1), plainly(t, 4, 0, 0, 1)))
 	require.Equal(t, 3, p.Producers().Len())
 	require.EqualValues(t, 3, b.producers())
 	require.EqualValues(t, 1, b.rt.Counts.ProducersForgotten.Load())
 	next := uint32(2)
-	for range int(dedupe.Idle / time.Hour) {
+	for range int(producerstate.Idle / time.Hour) {
 		c.ns.Add(3600 * second)
 		send(t, p, plainly(t, 1, 0, next, 1))
 		next++
@@ -287,7 +287,7 @@ func TestTheProducerThatWasIdleLongestIsForgotten(t *testing.T) {
 	for id := uint64(10); id < 20; id++ {
 		many = append(many, plainly(t, id, 0, 0, 1))
 	}
-	c.ns.Add(int64(dedupe.Settle) + 1)
+	c.ns.Add(int64(producerstate.Settle) + 1)
 	many = append(many, plainly(t, 5, 0, 1, 1)) // forgotten by those before it, in the same append
 	for _, s := range send(t, p, many...) {
 		require.NotContains(t, s, "OUT")
@@ -327,17 +327,17 @@ func TestANameIsNotForgottenByRetentionAndACrash(t *testing.T) {
 
 func TestNewProducersOfOneAppendAreBounded(t *testing.T) {
 	p := obtain(t, open(t, options(vfs.NewMem())), "t")
-	runs := make([]storage.Entry, 0, 2*dedupe.MaxFresh)
-	for id := range uint64(2 * dedupe.MaxFresh) {
+	runs := make([]storage.Entry, 0, 2*producerstate.MaxFresh)
+	for id := range uint64(2 * producerstate.MaxFresh) {
 		runs = append(runs, plainly(t, id+1, 0, 0, 1))
 	}
 	for i, s := range send(t, p, runs...) {
 		require.Equal(t, fmt.Sprintf("[%d+1]", i), s)
 	}
-	for id := range uint64(2 * dedupe.MaxFresh) {
+	for id := range uint64(2 * producerstate.MaxFresh) {
 		runs[id] = plainly(t, 1<<32+id, 0, 0, 1)
 	}
-	require.Equal(t, []string{"QUOTA from 0", "[2048+1024]"}, send(t, p, together(t, runs...), together(t, runs[:dedupe.MaxFresh]...)))
+	require.Equal(t, []string{"QUOTA from 0", "[2048+1024]"}, send(t, p, together(t, runs...), together(t, runs[:producerstate.MaxFresh]...)))
 }
 
 func TestScheduledBatchesAreThereOnceAndFireUnjudged(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -34,7 +34,7 @@ func EndRestoredTransactions(ctx context.Context, o Options, formerIDs map[uint6
 func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint64]uint64) (notes []string, err error) {
 	coordinators := b.restoredCoordinators()
 	var intact []*Partition
-	outcomes := transactions.Outcomes{}
+	outcomes := txncommit.Outcomes{}
 	// Step 1: deliver the known outcomes, and note in outcomes which are still missing.
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
@@ -86,7 +86,7 @@ func (p *Partition) restoredIntact() bool {
 // restoredCoordinators returns the transaction coordinators in a restored directory, which may know the outcomes of the
 // transactions that were open at the backup. They are the partitions of txn.Topic; those that cannot be read are
 // left out.
-func (b *Broker) restoredCoordinators() (list []*transactions.Service) {
+func (b *Broker) restoredCoordinators() (list []*txncommit.Service) {
 	t, ok := b.topics.get(txn.Topic)
 	if !ok {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/broker/partition/redrives"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -164,7 +164,7 @@ func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) e
 	// A partition refuses with ErrDeleted before the deletion is durable, so only the catalog can tell.
 	t, err := b.Topic(to.Topic)
 	if errors.Is(err, code.ErrUnknownTopic) || err == nil && t.id != to.ID {
-		return transactions.ErrTargetDeleted
+		return txncommit.ErrTargetDeleted
 	}
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnidstate"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -97,7 +97,7 @@ func (b *Broker) CallCoordinator(ctx context.Context, c *txn.Call) ([]byte, erro
 		return nil, err
 	}
 	if t == nil {
-		return nil, txncoord.Unknown(c.ID)
+		return nil, txnidstate.Unknown(c.ID)
 	}
 	return t.callCoordinator(ctx, txn.CoordinatorOf(c.ID, len(t.Partitions())), c)
 }
@@ -383,9 +383,9 @@ func (b *Broker) coordinatorWarnings() []health.Warning {
 		ids, _ := p.Coordinator().Size()
 		most = max(most, ids)
 	}
-	if most < txncoord.CrowdedIDs {
+	if most < txnidstate.CrowdedIDs {
 		return nil
 	}
-	return []health.Warning{{Text: fmt.Sprintf("a transaction coordinator has %d of the %d transactional IDs allowed", most, txncoord.MaxIDs),
+	return []health.Warning{{Text: fmt.Sprintf("a transaction coordinator has %d of the %d transactional IDs allowed", most, txnidstate.MaxIDs),
 		Advice: "millrace transactions ls shows their users; reuse IDs, or lower transactions.id_retention"}}
 }

@@ -3,7 +3,7 @@ package protocol_test
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnidstate"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -54,7 +54,7 @@ func transactionalVectors() (list []vector) {
 			vector{v.name, v.text, request{Opcode: v.opcode, Correlation: 7, Key: v.key, Message: samples[v.args]}},
 			vector{v.name + "-reply", "success", response{Opcode: v.opcode, Correlation: 7, Message: samples[v.reply]}})
 	}
-	state := txncoord.Entry{Status: *samples["TxnStatus"].(*txn.Status), Instance: 77, Previous: txn.Producer{ID: 9, Epoch: 1}, Cause: txncoord.Committed}
+	state := txnidstate.Entry{Status: *samples["TxnStatus"].(*txn.Status), Instance: 77, Previous: txn.Producer{ID: 9, Epoch: 1}, Cause: txnidstate.Committed}
 	return append(list, vector{"control-txn-id", "the input of a coordinator's TXN record: the third transaction of billing-1 is open",
 		data{Timestamp: at, Prelude: Prelude{Opcode: ControlTxnID}, Body: state.AppendTo(nil), Index: 909, Term: 2}})
 }

@@ -14,7 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"

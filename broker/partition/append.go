@@ -1,7 +1,7 @@
 package partition
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"

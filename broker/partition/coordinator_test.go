@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnidstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
@@ -270,7 +270,7 @@ func TestIdleTransactionalIDsMakeRoomInAFullBudget(t *testing.T) {
 		}
 		require.ErrorIs(r, addThree(), protocol.Quota)
 
-		r.pass(txncoord.MinRetention)
+		r.pass(txnidstate.MinRetention)
 		r.initProducer("next")
 		r.requireCoordinates(ids, 0)
 		require.EqualValues(r, 1, r.p.rt.Counts.Coordinators.Evictions.Load())

@@ -2,12 +2,12 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -56,14 +56,14 @@ func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error)
 // the index of the record, or 0 if the ID is not remembered for that ticket.
 func (st *state) AppendIDMark(id []byte, ticket uint64) (uint64, error) {
 	at, found := st.ids.Table.Lookup(id)
-	if !found || at != idtable.Ticket|idtable.Position(ticket) {
+	if !found || at != idstate.Ticket|idstate.Position(ticket) {
 		return 0, nil
 	}
-	mark := idtable.MarkOf(id, at)
+	mark := idstate.MarkOf(id, at)
 	st.out = ids.AppendMark(st.out, mark)
 	index, err := st.appendRecords(true)
 	if err == nil {
-		st.ids.AddMarks([]idtable.Mark{mark})
+		st.ids.AddMarks([]idstate.Mark{mark})
 	}
 	return index, err
 }
@@ -86,7 +86,7 @@ type relocation struct {
 
 // View locks the partition's state and calls f with the delayed batches. It keeps the state in c.viewed meanwhile, so
 // that f can call Append without locking again.
-func (c *relocation) View(f func(*schedule.Book) error) error {
+func (c *relocation) View(f func(*delaystate.Book) error) error {
 	st, err := c.openState()
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func (c *relocation) View(f func(*schedule.Book) error) error {
 }
 
 // Lose cancels a ticket whose record is damaged.
-func (c *relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }
+func (c *relocation) Lose(t delaystate.Ticket, why error) error { return c.delays.Lose(t, why) }
 
 // Append appends copies of SCHEDULE records at the end of the log; see appendCarried. It may be called only from the
 // function passed to View, whose lock it uses.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -97,7 +97,7 @@ func TestADamagedDelayedMessageIsLostAloneAndNotCountedAsFired(t *testing.T) {
 
 	for more := true; more; {
 		var err error
-		more, err = p.delays.Fire(int64(4*time.Hour), new(schedule.Pace))
+		more, err = p.delays.Fire(int64(4*time.Hour), new(delaystate.Pace))
 		require.NoError(t, err)
 	}
 

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -153,7 +153,7 @@ func (st *state) restoreBatches(b []byte) (err error) {
 		if q == nil || c.Bad {
 			return checkpoint.ErrFormat
 		}
-		q.flows.Batches, err = batches.Restore(c.Part())
+		q.flows.Batches, err = flowstate.Restore(c.Part())
 	}
 	st.noteDeadSteps()
 	return err

@@ -9,7 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -40,9 +40,9 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 			p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
 			table := &idleState(p).ids.Table
 			for id := range expired {
-				table.Put(idtable.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))
+				table.Put(idstate.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))
 			}
-			table.Put(idtable.FingerprintOf([]byte("recent"), nil, nil), 0, p.rt.Clock.Steady())
+			table.Put(idstate.FingerprintOf([]byte("recent"), nil, nil), 0, p.rt.Clock.Steady())
 			require.NoError(t, p.AppendOnce([]storage.Entry{batchOf(t, protocol.Prelude{})}, false, nil)[0].Err)
 
 			before, largestStep := table.Len(), 0

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -94,7 +94,7 @@ func TestOnlyTheNewMessagesOfARunWithIDsAreStored(t *testing.T) {
 
 	receipt := publish([]string{"a", "b"}, []string{"c", "a", "d"}, []string{"e"})
 
-	require.Equal(t, []dedupe.Part{
+	require.Equal(t, []producerstate.Part{
 		{Base: 0, Records: 2, Duplicate: true},
 		{Base: 2, Records: 1},
 		{Base: 0, Records: 1, Duplicate: true},

@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -45,7 +45,7 @@ func (i Inspector) Internals() Internals {
 }
 
 // Producers calls f with the locked table of producers.
-func (i Inspector) Producers(f func(*dedupe.Table)) {
+func (i Inspector) Producers(f func(*producerstate.Table)) {
 	d := i.p.producers.Lock()
 	defer d.Unlock()
 	f(&d.Sequences)

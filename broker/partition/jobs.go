@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -28,7 +28,7 @@ func (p jobHost) OpenQueueAsItIs(name string) jobs.OpenedQueue {
 
 // PositionOf returns the offset or ticket of the message that was published with that ID, if the partition still
 // remembers the ID.
-func (p jobHost) PositionOf(id string) (idtable.Position, bool) {
+func (p jobHost) PositionOf(id string) (idstate.Position, bool) {
 	st := p.lockState()
 	defer st.Unlock()
 	return st.ids.Table.Lookup([]byte(id))
@@ -138,13 +138,13 @@ func (q jobQueue) Watch() *jobs.Changes {
 	return &q.changes
 }
 
-func (q jobQueue) PositionOf(id string) (idtable.Position, bool) {
+func (q jobQueue) PositionOf(id string) (idstate.Position, bool) {
 	return q.state.ids.Table.Lookup([]byte(id))
 }
 
 // Ticket looks up a delayed message by its ticket. It returns the ticket's entry and whether it is still waiting, and
 // the parts of the log that may have the record which published or cancelled it.
-func (q jobQueue) Ticket(index uint64) (schedule.Ticket, bool, []logindex.Range) {
+func (q jobQueue) Ticket(index uint64) (delaystate.Ticket, bool, []logindex.Range) {
 	st := q.state
 	t, _, waiting := st.delays.Get(index)
 	return t, waiting, st.tickets.Find(index)

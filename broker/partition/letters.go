@@ -7,9 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -71,7 +71,7 @@ func TestANamedProducerDoesNotEvictAnActiveOne(t *testing.T) {
 	_, err = p.producers.Init(t.Context(), protocol.ProducerInit{ProducerID: 2, Claim: 1})
 	require.NoError(t, err, "a known producer needs no new place")
 
-	later := p.rt.Now() + int64(dedupe.Settle)
+	later := p.rt.Now() + int64(producerstate.Settle)
 	p.rt.Now = func() int64 { return later }
 	_, err = p.producers.Init(t.Context(), named)
 	require.NoError(t, err)

@@ -9,9 +9,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
@@ -182,7 +182,7 @@ func (o openedQueue) lockForAction(ctx context.Context, op protocol.Opcode) (*qu
 // logCancelledIDs marks the message IDs of cancelled jobs as cancelled. It encodes the marks into state.out and returns
 // them, for the caller to apply after the append. A job gets no mark if it cannot be read, or if the table no longer
 // has its ID for this job.
-func (st *state) logCancelledIDs(offsets []uint64, redriven jobs.Originals) (marks []idtable.Mark) {
+func (st *state) logCancelledIDs(offsets []uint64, redriven jobs.Originals) (marks []idstate.Mark) {
 	if st.ids.Table.Len() == 0 {
 		return nil
 	}
@@ -191,14 +191,14 @@ func (st *state) logCancelledIDs(offsets []uint64, redriven jobs.Originals) (mar
 	for _, offset := range offsets {
 		id, _ := c.At(offset).Headers.Get(protocol.IDHeader)
 		at, found := st.ids.Table.Lookup(id)
-		isThisJob := at == idtable.Position(offset) || at == idtable.Ticket|idtable.Position(c.Published)
+		isThisJob := at == idstate.Position(offset) || at == idstate.Ticket|idstate.Position(c.Published)
 		if original, isCopy := redriven[offset]; isCopy {
 			isThisJob = at == original
 		}
 		if len(id) == 0 || !found || !isThisJob {
 			continue
 		}
-		mark := idtable.MarkOf(id, at)
+		mark := idstate.MarkOf(id, at)
 		marks = append(marks, mark)
 		st.out = ids.AppendMark(st.out, mark)
 	}

@@ -8,12 +8,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/diagnosis/meter"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/partition/compaction"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
@@ -22,15 +21,16 @@ import (
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/leaderack"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/broker/partition/timers"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnid"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/storage"
@@ -77,16 +77,16 @@ type Core struct {
 	groups    commits.Groups
 	state     concurrent.Guarded[state] // see lock.go
 	producers producers.Table
-	tracker   tracker.Tracker
+	tracker   txnindex.Tracker
 	reader    reading.Reader
 	timer     *timers.Timer
 	delays    *delays.Service
 
-	transactions *transactions.Service
+	transactions *txncommit.Service
 	backlog      *backlog.Limiter
-	coordinator  *coordinator.Coordinator
+	coordinator  *txnid.Coordinator
 	leaderAcks   *leaderack.Acks
-	cron         *recurring.Service
+	cron         *cron.Service
 
 	intake meter.Intake
 }
@@ -112,7 +112,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Core {
 	st.ids = ids.New(&p.partLog.Scope, &p.sharedIDs)
 	p.transactions = rt.Relays.NewService(&p.partLog, p.appender, &p.groups, &p.producers, &p.tracker, transactionHost{p})
 	st.transactions = p.transactions.NewState()
-	p.coordinator = coordinator.New(&p.partLog, p.transactions, coordinatorHost{p})
+	p.coordinator = txnid.New(&p.partLog, p.transactions, coordinatorHost{p})
 	p.backlog = backlog.New(&p.partLog, p.appender, &p.groups, &p.tracker, backlogHost{p})
 	p.cron = rt.Cron.NewService(&p.partLog, p.appender, &p.schema, &p.intake, cronHost{p})
 	st.cron = p.cron.NewState(st.appendControl)
@@ -137,7 +137,7 @@ func (p *Core) PartLog() *partlog.Log { return &p.partLog }
 func (p *Core) Reader() *reading.Reader { return &p.reader }
 
 // Tracker returns the open and aborted transactions.
-func (p *Core) Tracker() *tracker.Tracker { return &p.tracker }
+func (p *Core) Tracker() *txnindex.Tracker { return &p.tracker }
 
 // Groups returns the consumer groups.
 func (p *Core) Groups() *commits.Groups { return &p.groups }
@@ -156,7 +156,7 @@ func (p *Core) BacklogLimiter() *backlog.Limiter { return p.backlog }
 func (p *Core) Delays() *delays.Service { return p.delays }
 
 // Cron returns the recurring schedules.
-func (p *Core) Cron() *recurring.Service { return p.cron }
+func (p *Core) Cron() *cron.Service { return p.cron }
 
 // Jobs returns what finds the status of a job.
 func (p *Core) Jobs() *jobs.Finder { return p.jobs }
@@ -169,10 +169,10 @@ func (p *Core) LetterReceiver() *letters.Receiver { return p.letterReceiver }
 
 // Transactions returns the service that decides the transactions which start in this partition, and stores the messages
 // that transactions send to it.
-func (p *Core) Transactions() *transactions.Service { return p.transactions }
+func (p *Core) Transactions() *txncommit.Service { return p.transactions }
 
 // Coordinator returns the transaction coordinator. Only the partitions of the internal topic txn.Topic use theirs.
-func (p *Core) Coordinator() *coordinator.Coordinator { return p.coordinator }
+func (p *Core) Coordinator() *txnid.Coordinator { return p.coordinator }
 
 // Checkpoints returns what saves checkpoints.
 func (p *Core) Checkpoints() *checkpoint.Saver { return p.checkpoints }

@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
 	"github.com/millrace-mq/millrace/broker/partition/producers"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/protocol"

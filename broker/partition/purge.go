@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/binding"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -154,7 +154,7 @@ func (p *Core) cancelOnce(ctx context.Context, opened openedQueue, after, last u
 	}
 	st := q.state
 	defer st.Unlock()
-	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t schedule.Ticket) bool { return t.Index > last })
+	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t delaystate.Ticket) bool { return t.Index > last })
 	if len(tickets) == 0 {
 		return last, nil
 	}

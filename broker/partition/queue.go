@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/diagnosis/meter"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/broker/partition/rate"
 	"github.com/millrace-mq/millrace/broker/partition/redrives"
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -73,7 +73,7 @@ type queueState struct {
 	filter       filters.Filter
 	backlog      filters.Backlog
 	rewinds      rewinds
-	idMarks      []idtable.Mark // of the dead jobs that ChangeQueue is cancelling
+	idMarks      []idstate.Mark // of the dead jobs that ChangeQueue is cancelling
 
 	leftOutSearch *leftOutSearch // nil = none is running; the queue leases nothing meanwhile
 	leftOut       flow.Ranges    // what it has found, by their first offsets, as far as the queue has not reached them

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 )
@@ -77,9 +77,9 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, prelude pro
 		last := q.flows.Batches.LastCopy(fingerprint)
 		mayBeFromHandler := last != 0 && q.machine.State(last) == protocol.StateLeased
 		verdict := q.flows.Batches.Redriven(offset, fingerprint, counted && !mayBeFromHandler, st.now)
-		isCopy = isCopy || verdict != batches.NoCopy
-		forgotten := verdict == batches.NoCopy && prelude.Names(q.spec.Name)
-		if verdict == batches.Deliver || forgotten {
+		isCopy = isCopy || verdict != flowstate.NoCopy
+		forgotten := verdict == flowstate.NoCopy && prelude.Names(q.spec.Name)
+		if verdict == flowstate.Deliver || forgotten {
 			receivers = append(receivers, q)
 		}
 	}

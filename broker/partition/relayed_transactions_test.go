@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -97,7 +97,7 @@ func TestTheMessagesOfADecidedTransactionOutlastAnOutageOfTheirTarget(t *testing
 
 func TestTheMessagesForADeletedTargetAreDropped(t *testing.T) {
 	withRunning(t, func(r *running) {
-		r.beginOutage(transactions.ErrTargetDeleted)
+		r.beginOutage(txncommit.ErrTargetDeleted)
 		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
 		synctest.Wait()
 		require.Zero(r, r.p.transactions.Pending())

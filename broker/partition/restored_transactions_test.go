@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -22,7 +22,7 @@ func TestARestoredPartitionGetsTheMarkersThatWereOnTheirWay(t *testing.T) {
 		p := r.openTransaction("id")
 		r.beginOutage(protocol.NoQuorum)
 		require.NoError(r, r.endTransaction("id", p, true))
-		coordinators := []*transactions.Service{r.p.transactions}
+		coordinators := []*txncommit.Service{r.p.transactions}
 
 		require.NoError(r, r.peer.p.transactions.RelayRestored(r.Context(), r.peer.topic.id+1, coordinators))
 		require.Equal(r, []string{"held"}, r.peer.outcomes(), "the marker is for another topic")
@@ -51,7 +51,7 @@ func TestARestoreCommitsOnlyTheTransactionsThatAnotherPartitionShowsAsCommitted(
 			r.peer.mark(uint64(i+1), marker)
 		}
 
-		outcomes := transactions.Outcomes{}
+		outcomes := txncommit.Outcomes{}
 		outcomes.Want(r.p.transactions)
 		require.NoError(r, outcomes.Search(r.peer.p.transactions))
 		aborts, inDoubt, err := outcomes.End(r.Context(), r.p.transactions)
@@ -69,7 +69,7 @@ func TestARestoreLeavesATransactionInDoubtToAnOperator(t *testing.T) {
 		require.NoError(r, r.endTransaction("id", r.openTransaction("id"), true))
 		restored := r.peer
 		restored.lose(restored.p.log.Written().Index)
-		aborted, inDoubt, err := transactions.Outcomes{}.End(r.Context(), restored.p.transactions)
+		aborted, inDoubt, err := txncommit.Outcomes{}.End(r.Context(), restored.p.transactions)
 		require.NoError(r, err)
 		require.Zero(r, aborted)
 		require.Equal(r, 1, inDoubt)
@@ -82,7 +82,7 @@ func TestABackupFindsAnOpenTransactionInTheLogOrInACheckpoint(t *testing.T) {
 	withInterruptions(t, func(r *running, interrupt func(*running)) {
 		mayHaveOpen := func() bool {
 			interrupt(r.peer)
-			found, err := tracker.MayHaveOpenTransactions(r.peer.disk, "p", r.peer.p.log)
+			found, err := txnindex.MayHaveOpenTransactions(r.peer.disk, "p", r.peer.p.log)
 			require.NoError(r, err)
 			return found
 		}

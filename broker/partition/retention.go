@@ -6,7 +6,7 @@ import (
 	"iter"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"

@@ -6,21 +6,21 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/diagnosis/meter"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
 	"github.com/millrace-mq/millrace/broker/partition/compaction"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
 	"github.com/millrace-mq/millrace/broker/partition/schema"
 	"github.com/millrace-mq/millrace/broker/partition/timers"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -34,10 +34,10 @@ type Runtime struct {
 	*env.Node
 	Disk        appender.DiskHealth
 	Groups      commits.Node
-	Relays      *transactions.Relays
+	Relays      *txncommit.Relays
 	Validation  schema.Memory
 	Timers      *timers.Scheduler
-	Cron        *recurring.Publisher
+	Cron        *cron.Publisher
 	Losses      meter.Losses
 	DeadLetters *letters.Mover
 	Compactor   *compaction.Compactor
@@ -59,10 +59,10 @@ func NewRuntime(c env.Config) *Runtime {
 	return &Runtime{Node: node, Compactor: compaction.NewCompactor(), urgent: wait.NewPool[*Core](),
 		Groups:      commits.Node{Node: node},
 		Timers:      timers.NewScheduler(node),
-		Cron:        recurring.NewPublisher(),
+		Cron:        cron.NewPublisher(),
 		Filters:     filters.NewWorkers(),
 		preparing:   make(chan struct{}, MaxPreparations),
-		Relays:      transactions.NewRelays(),
+		Relays:      txncommit.NewRelays(),
 		backfills:   wait.NewPool[*Core](),
 		freedSlots:  wait.NewPool[*queueHandle](),
 		DeadLetters: letters.NewMover(node.Clock.Steady)}

@@ -6,19 +6,19 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
 	"github.com/millrace-mq/millrace/broker/partition/leaderack"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/traces"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnid"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/invariants"
 	"github.com/millrace-mq/millrace/protocol"
@@ -43,7 +43,7 @@ type state struct {
 	generations map[string]uint32      // of the newest queue with each name
 	newest      uint32                 // highest generation that this log has seen
 	delays      delays.Queue
-	cron        recurring.State
+	cron        cron.State
 	ids         *ids.Window
 	leaderAcks  leaderack.Logged
 	letterPair  deadLetterPair
@@ -76,8 +76,8 @@ type state struct {
 	priorities         *queue.Priorities // of all queues
 	reportedPriorities int64             // their bytes in the budget
 
-	transactions transactions.State
-	coordinator  coordinator.State
+	transactions txncommit.State
+	coordinator  txnid.State
 	standstill   backlog.Standstill
 
 	sweepEpoch uint64 // number of calls of forgetSweeps

@@ -3,8 +3,8 @@ package partition
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
 )
 
 const (
@@ -30,7 +30,7 @@ func (s *shortage) setAside(err error) error {
 // step is the work of the partition's timer. It ends expired leases and backoffs, publishes the delayed messages and
 // recurring schedules that are due, and aborts transactions that have timed out. Each part does a limited amount, and
 // more reports that some is left.
-func (p *Core) step(now int64, pace *schedule.Pace) (more bool, err error) {
+func (p *Core) step(now int64, pace *delaystate.Pace) (more bool, err error) {
 	var short shortage
 	ready, more, err := p.endLeases(now, &short)
 	// Wake the log's readers, because endLeases may have appended callbacks.

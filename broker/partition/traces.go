@@ -3,9 +3,9 @@ package partition
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/traces"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -20,14 +20,14 @@ type traceHost struct{ *Core }
 
 // EachNewestTicket passes the most recently scheduled delayed batches to take, so that a trace can search them without
 // reading all. It covers at most count batches and about that many bytes, and stops early when take returns false.
-func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error {
+func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64, take func(delaystate.Ticket) bool) error {
 	st, err := p.openAvailable()
 	if err != nil {
 		return err
 	}
 	after, left := st.delays.Newest(count, bytes), count
 	st.Unlock()
-	return p.delays.EachTicket(ctx, after, func(t schedule.Ticket) bool {
+	return p.delays.EachTicket(ctx, after, func(t delaystate.Ticket) bool {
 		left-- // more may arrive meanwhile
 		return take(t) && left > 0
 	})

@@ -2,13 +2,13 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/transactions"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txncommit"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnid"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -17,20 +17,20 @@ import (
 // transactionHost is the transactions.Host of a partition. Its transactions.Locked is the state.
 type transactionHost struct{ p *Core }
 
-func (h transactionHost) OpenAvailable() (transactions.Locked, error) { return h.p.openAvailable() }
-func (h transactionHost) Lock() transactions.Locked                   { return h.p.lockState() }
+func (h transactionHost) OpenAvailable() (txncommit.Locked, error) { return h.p.openAvailable() }
+func (h transactionHost) Lock() txncommit.Locked                   { return h.p.lockState() }
 
 // coordinatorHost is the coordinator.Host of a partition. Its coordinator.Locked is the state.
 type coordinatorHost struct{ p *Core }
 
-func (h coordinatorHost) OpenAvailable() (coordinator.Locked, error) { return h.p.openAvailable() }
-func (h coordinatorHost) Lock() coordinator.Locked                   { return h.p.lockState() }
+func (h coordinatorHost) OpenAvailable() (txnid.Locked, error) { return h.p.openAvailable() }
+func (h coordinatorHost) Lock() txnid.Locked                   { return h.p.lockState() }
 
 // Transactions gives package transactions its part of the locked state.
-func (st *state) Transactions() *transactions.State { return &st.transactions }
+func (st *state) Transactions() *txncommit.State { return &st.transactions }
 
 // Coordinator gives package coordinator its part of the locked state: the table of transactional IDs.
-func (st *state) Coordinator() *coordinator.State { return &st.coordinator }
+func (st *state) Coordinator() *txnid.State { return &st.coordinator }
 
 // ApplyReceived applies a frame that a transaction has just stored in this partition, in the same way as recovery
 // would.
@@ -47,7 +47,7 @@ func (st *state) ExtendQueues() {
 // AppendAcking decides a transaction that consumes jobs of a queue. It appends one TXN record with both the acks and
 // the messages to publish, so that neither takes effect without the other, and then applies the acks. It fails if the
 // consumer has lost one of the leases.
-func (st *state) AppendAcking(in *txn.Input, r *txn.Record) (transactions.AckedQueue, error) {
+func (st *state) AppendAcking(in *txn.Input, r *txn.Record) (txncommit.AckedQueue, error) {
 	p := st.part
 	// The jobs are leased, so the queue has reached them and need not be brought up to date.
 	q := st.findQueue(named(in.Name))

@@ -9,9 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/partition"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/broker/partition/redrives"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
@@ -334,7 +334,7 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 }
 
 // repeated reports whether the messages of p were published before, with the same content or a different one.
-func repeated(p dedupe.Part) bool { return p.Duplicate || p.Conflict }
+func repeated(p producerstate.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused. Most runs get one ack. If deduplication split the run
 // into new and repeated messages, each part gets an ack of its own, and AckMore marks all but the last.

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -523,7 +523,7 @@ func TestIsolationOpenProducerIsNotForgotten(t *testing.T) {
 		s.begin(alice)
 		s.write(alice, "a")
 		s.peer.must(s.peer.call(protocol.OpProducerClose, 0, s.handle, "", &protocol.ProducerClose{ProducerID: alice.ID}))
-		for range 2 * dedupe.Idle / time.Hour {
+		for range 2 * producerstate.Idle / time.Hour {
 			s.cluster.Advance(time.Hour)
 			s.publish("other")
 		}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/api/manage"
-	"github.com/millrace-mq/millrace/broker/partition/recurring/cron"
+	"github.com/millrace-mq/millrace/broker/partition/cron/cronstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -71,7 +71,7 @@ var cronSetCommand = cli.Command{
 			if key.given {
 				s.Key = []byte(key.text)
 			}
-			if _, err := cron.Parse(s.Expression, s.Zone); err != nil {
+			if _, err := cronstate.Parse(s.Expression, s.Zone); err != nil {
 				return cli.Usagef("cron set: %s", protocol.AsError(err).Text())
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
@@ -204,7 +204,7 @@ var cronNextCommand = cli.Command{
 		zone, times := zoneFlag(fs), timesFlag(fs)
 		afterText := fs.String("after", "", "start at `TIME` instead of now: "+parse.MomentForms)
 		return func(_ context.Context, c *cli.Call) error {
-			s, err := cron.Parse(c.Args[0], *zone)
+			s, err := cronstate.Parse(c.Args[0], *zone)
 			if err != nil {
 				return cli.Usagef("cron next: %s", protocol.AsError(err).Text())
 			}
@@ -218,7 +218,7 @@ var cronNextCommand = cli.Command{
 				}
 			}
 			out := c.Rows("time", "day", "utc")
-			for _, ns := range s.Upcoming(int64(min(protocol.Since(after).Value, cron.Never)), int(*times)) {
+			for _, ns := range s.Upcoming(int64(min(protocol.Since(after).Value, cronstate.Never)), int(*times)) {
 				t := time.Unix(0, ns).In(s.Zone())
 				out.Add(t.Format(time.RFC3339), t.Format("Mon"), t.UTC().Format(time.RFC3339))
 			}

@@ -150,8 +150,8 @@ func checkModules(tree []*source) []string {
 
 // pure are the state machines, codecs and tables. They do no I/O and do not read the clock.
 var pure = []string{
-	"broker/auth", "broker/config", "broker/diagnosis/activity", "broker/partition/producers/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/partition/delays/schedule", "broker/partition/traces/trace",
-	"broker/wait", "broker/group/classic", "broker/partition/recurring/cron", "broker/partition/ids/idtable", "broker/cluster/meta", "broker/partition/coordinator/txncoord", "broker/partition/tracker/txnstate",
+	"broker/auth", "broker/config", "broker/diagnosis/activity", "broker/partition/producers/producerstate", "broker/group", "broker/metrics", "broker/queue", "broker/partition/delays/delaystate", "broker/partition/traces/trace",
+	"broker/wait", "broker/group/classic", "broker/partition/cron/cronstate", "broker/partition/ids/idstate", "broker/cluster/meta", "broker/partition/txn/txnidstate", "broker/partition/txn/txnstate",
 }
 
 // impureProtocol are the packages below protocol that read a connection or files. All others there are pure.

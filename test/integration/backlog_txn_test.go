@@ -8,7 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/broker/partition/backlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"

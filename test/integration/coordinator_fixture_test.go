@@ -19,7 +19,7 @@ var writeCoordinatorsFixture = flag.Bool("write-fixture", false, "replace "+coor
 
 // coordinatorsFixture is a data directory of metadata level 5, at the start of virtual time. Checkpoints have the IDs "done" and
 // "saved", and only the log has "logged". The last two have open transactions.
-const coordinatorsFixture = "../../broker/partition/coordinator/txncoord/testdata/coordinators.tar.gz"
+const coordinatorsFixture = "../../broker/partition/txn/txnidstate/testdata/coordinators.tar.gz"
 
 func storeCoordinatorsFixture(t *testing.T) {
 	c := startCoordinators(t, clustertest.Options{Standalone: true})

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/coordinator/txncoord"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnidstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -142,7 +142,7 @@ func TestHealthWarnsBeforeACoordinatorRefusesIDs(t *testing.T) {
 	standalone(t, func(t *testing.T, b *brokertest.Broker, _ *client.Client) {
 		node, args := b.Broker, (&txn.Init{Timeout: time.Minute}).AppendTo(nil)
 		var ids []string
-		for n := 0; len(ids) < txncoord.CrowdedIDs; n++ {
+		for n := 0; len(ids) < txnidstate.CrowdedIDs; n++ {
 			if id := fmt.Sprint(n); txn.CoordinatorOf(id, coordinators) == 0 {
 				ids = append(ids, id)
 			}

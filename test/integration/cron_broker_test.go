@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
@@ -366,7 +366,7 @@ func TestCleanupKeepsSchedulesAndRepeatsNothing(t *testing.T) {
 func cronRecords(t *testing.T, b *broker.Broker) (n int) {
 	topic, err := b.Topic("jobs")
 	require.NoError(t, err)
-	p := topic.Partitions()[recurring.Partition].Core
+	p := topic.Partitions()[cron.Partition].Core
 	require.NoError(t, p.Log().Replay(0, func(f protocol.Frame) error {
 		if strings.HasPrefix(f.Opcode().String(), "CRON") {
 			n++
@@ -399,7 +399,7 @@ func TestPowerCutAtEveryDiskOperation(t *testing.T) {
 		}))
 		topic, err := b.Create("jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 		require.NoError(t, err)
-		schedules := topic.Partitions()[recurring.Partition].Cron()
+		schedules := topic.Partitions()[cron.Partition].Cron()
 		for n := range uint32(2) {
 			_, err := schedules.Put(t.Context(), &cronwire.Spec{Name: fmt.Sprint(n), Expression: "@every 1s", HasKey: true, Key: string(keyFor(n, 2))}, "")
 			require.NoError(t, err)

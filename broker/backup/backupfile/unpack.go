@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -461,7 +461,7 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 		cut := r.report.Head.Cut
 		_ = t.expiry.Count(log, log.Start(), t.stored, t.known.Settings, cut, r.Now()) // Check reports what cannot be read
 		if !r.mayBeOpen {
-			r.mayBeOpen, err = tracker.MayHaveOpenTransactions(stage, dir, log)
+			r.mayBeOpen, err = txnindex.MayHaveOpenTransactions(stage, dir, log)
 		}
 		if err := errors.Join(err, r.indexes(log, stage, dir), log.Close()); err != nil {
 			return err

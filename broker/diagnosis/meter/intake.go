@@ -4,7 +4,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,7 +35,7 @@ func (in *Intake) Add(line activity.Line, messages uint64) {
 }
 
 // AddDuplicates counts the parts of a run that were stored before.
-func (in *Intake) AddDuplicates(parts []dedupe.Part) {
+func (in *Intake) AddDuplicates(parts []producerstate.Part) {
 	var messages uint64
 	for i := range parts {
 		if parts[i].Duplicate {

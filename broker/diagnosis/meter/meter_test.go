@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -29,7 +29,7 @@ func TestCountingForTheAccountAllocatesNothing(t *testing.T) {
 		{Verb: protocol.SettledAcked, Lease: 1, Records: 1, Reason: jobwire.NoResultReason("too large")},
 		{Verb: protocol.SettledRetry, Lease: 1, Records: 1, Reason: "timeout"},
 	}
-	parts := []dedupe.Part{{Duplicate: true, Records: 1}}
+	parts := []producerstate.Part{{Duplicate: true, Records: 1}}
 	require.Zero(t, testing.AllocsPerRun(10, func() {
 		q.Meter.Enter(3)
 		q.countOutcomes(items, 1)

@@ -1,7 +1,7 @@
 package monitor
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 )
 
 // checkSchedule marks the blocked schedules among the problems of an overview.
@@ -11,7 +11,7 @@ const checkSchedule = "schedule"
 func (m *Monitor) localBlockedSchedules() (topics []string) {
 	for _, t := range m.options.Broker.Topics() {
 		if parts := t.Partitions(); len(parts) > 0 {
-			if _, blocked := parts[recurring.Partition].Cron().Counts(); blocked > 0 {
+			if _, blocked := parts[cron.Partition].Cron().Counts(); blocked > 0 {
 				topics = append(topics, t.Name())
 			}
 		}

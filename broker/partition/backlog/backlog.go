@@ -10,10 +10,10 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -70,7 +70,7 @@ type Limiter struct {
 	log      *partlog.Log
 	appender *appender.Appender
 	groups   *commits.Groups
-	tracker  *tracker.Tracker
+	tracker  *txnindex.Tracker
 	host     Host
 
 	overflow overflow // guarded by the host's lock
@@ -80,7 +80,7 @@ type Limiter struct {
 }
 
 // New returns the Limiter of a partition.
-func New(log *partlog.Log, a *appender.Appender, g *commits.Groups, tr *tracker.Tracker, host Host) *Limiter {
+func New(log *partlog.Log, a *appender.Appender, g *commits.Groups, tr *txnindex.Tracker, host Host) *Limiter {
 	return &Limiter{log: log, appender: a, groups: g, tracker: tr, host: host}
 }
 

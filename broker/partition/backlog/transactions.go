@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 

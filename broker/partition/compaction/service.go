@@ -8,9 +8,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/partition/retention"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -30,7 +30,7 @@ type Service struct {
 	partLog     *partlog.Log
 	checkpoints *checkpoint.Saver
 	retention   *retention.Service
-	tracker     *tracker.Tracker
+	tracker     *txnindex.Tracker
 	compactor   *Compactor
 	host        Host
 
@@ -46,7 +46,7 @@ type Service struct {
 }
 
 // NewService returns the Service of a partition.
-func (c *Compactor) NewService(log *partlog.Log, s *checkpoint.Saver, r *retention.Service, t *tracker.Tracker, host Host) *Service {
+func (c *Compactor) NewService(log *partlog.Log, s *checkpoint.Saver, r *retention.Service, t *txnindex.Tracker, host Host) *Service {
 	return &Service{partLog: log, checkpoints: s, retention: r, tracker: t, compactor: c, host: host}
 }
 

@@ -5,9 +5,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -102,7 +102,7 @@ func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, e
 		return false, err
 	}
 	t, state, found := st.Delays().Get(ticket)
-	if !found || state != schedule.Pending {
+	if !found || state != delaystate.Pending {
 		st.Unlock()
 		return false, nil
 	}
@@ -120,7 +120,7 @@ func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, e
 
 // replaceAndUnlock gives a waiting ticket a new SCHEDULE record, in which the message with that ID is cancelled, and
 // waits for the commit. The ID may be empty.
-func (s *Service) replaceAndUnlock(ctx context.Context, st Locked, t schedule.Ticket, record, id []byte) (done bool, err error) {
+func (s *Service) replaceAndUnlock(ctx context.Context, st Locked, t delaystate.Ticket, record, id []byte) (done bool, err error) {
 	t.Size = uint32(len(record))
 	if t.Carried, err = st.AppendReplacement(t.Index, record); err != nil {
 		st.Unlock()
@@ -137,7 +137,7 @@ func (s *Service) replaceAndUnlock(ctx context.Context, st Locked, t schedule.Ti
 
 // recordWithout cancels one message of a delayed batch: it returns a SCHEDULE record for the same ticket without the
 // message whose ID has that hash, or nil if no other message is left. It also returns that ID.
-func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) (record, cancelledID []byte, err error) {
+func (s *Service) recordWithout(t delaystate.Ticket, idHash uint64) (record, cancelledID []byte, err error) {
 	frames := s.log.Storage.FrameReader()
 	defer frames.Close()
 	f, err := logread.Scheduled(frames, t)
@@ -168,7 +168,7 @@ func (s *Service) recordWithout(t schedule.Ticket, idHash uint64) (record, cance
 }
 
 // replacement returns the SCHEDULE record that gives a ticket other messages.
-func replacement(t schedule.Ticket, messages protocol.Frame) ([]byte, error) {
+func replacement(t delaystate.Ticket, messages protocol.Frame) ([]byte, error) {
 	record, err := protocol.AppendSchedule(nil, messages)
 	if err != nil {
 		return nil, err

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -26,7 +26,7 @@ func (s *Service) CancelJob(ctx context.Context, m *jobwire.DelayedJob, generati
 		return false, err
 	}
 	t, state, found := st.Delays().Get(m.Index)
-	if !found || state != schedule.Pending {
+	if !found || state != delaystate.Pending {
 		st.Unlock()
 		return false, nil
 	}
@@ -54,7 +54,7 @@ func (s *Service) CancelJob(ctx context.Context, m *jobwire.DelayedJob, generati
 
 // recordCancelledIn returns a SCHEDULE record for the ticket t of the messages f, in which the job has
 // jobwire.HeaderCancelledIn, or nil if it has that already. It also returns the job's ID, if there is one.
-func (s *Service) recordCancelledIn(t schedule.Ticket, f protocol.Frame, m *jobwire.DelayedJob) (record, jobID []byte, err error) {
+func (s *Service) recordCancelledIn(t delaystate.Ticket, f protocol.Frame, m *jobwire.DelayedJob) (record, jobID []byte, err error) {
 	if n := f.Header().RecordCount(); n > 1 && m.IDHash == 0 {
 		return nil, nil, jobwire.SharedTicketError(s.ticketOf(m), n)
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
@@ -64,7 +64,7 @@ type ticketWriter struct {
 
 // add encodes one ticket for a checkpoint's chunk. A ticket that is no longer waiting gets an entry without data, which
 // removes it when the chunk is loaded.
-func (w *ticketWriter) add(ticket uint64, t *schedule.Ticket, waiting bool) {
+func (w *ticketWriter) add(ticket uint64, t *delaystate.Ticket, waiting bool) {
 	w.b = binary.AppendVarint(w.b, int64(ticket-w.previous))
 	w.previous = ticket
 	w.records++
@@ -86,7 +86,7 @@ func (d *Queue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo uint
 		w.add(ticket, &t, waiting)
 	}
 	upTo = d.saved.upTo
-	var page [ticketPage]schedule.Ticket
+	var page [ticketPage]delaystate.Ticket
 	for w.records < most {
 		tickets := d.List(upTo, 0, min(ticketPage, most-w.records), page[:0])
 		if len(tickets) == 0 {
@@ -129,7 +129,7 @@ func (d *Queue) CutChunk(buf *[]byte, size int) bool {
 // it encodes an empty queue, and SaveChunked adds the section that refers to the chunks.
 func (d *Queue) AppendBody(dst []byte) []byte {
 	if len(d.saved.chunks) > 0 {
-		return new(schedule.Book).AppendSnapshot(dst)
+		return new(delaystate.Book).AppendSnapshot(dst)
 	}
 	return d.Book.AppendSnapshot(dst)
 }
@@ -191,7 +191,7 @@ func (d *Queue) applyChunk(b []byte) (records int, err error) {
 			d.Fired(ticket)
 			continue
 		}
-		t := schedule.Ticket{Index: ticket, Size: uint32(size - 1)}
+		t := delaystate.Ticket{Index: ticket, Size: uint32(size - 1)}
 		if distance := r.Uvarint(); distance > 0 {
 			t.Carried = ticket + distance
 		}

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -20,7 +20,7 @@ import (
 
 // dueBatches is the delayed batches that one step of the scheduler fires.
 type dueBatches struct {
-	tickets []schedule.Ticket
+	tickets []delaystate.Ticket
 	entry   [1]storage.Entry // scratch
 	run     protocol.Run     // their frames
 }
@@ -28,7 +28,7 @@ type dueBatches struct {
 // read reads the messages of the due tickets from their SCHEDULE records into d.run, ready to be appended. It stops
 // after fireBatchBytes or at an error, and returns how many tickets at the end of d.tickets it has not read. A ticket
 // whose record is unreadable is passed to lose, and dropped if lose returns nil.
-func (d *dueBatches) read(log *storage.Log, lose func(schedule.Ticket, error) error) (left int, err error) {
+func (d *dueBatches) read(log *storage.Log, lose func(delaystate.Ticket, error) error) (left int, err error) {
 	r := log.FrameReader()
 	defer r.Close()
 	d.run = protocol.Run{Bytes: d.run.Bytes[:0], Flags: protocol.FlagsMarked}
@@ -57,7 +57,7 @@ func (d *dueBatches) read(log *storage.Log, lose func(schedule.Ticket, error) er
 // tickets under the state's lock, reads their messages without it, and locks again to append them. Tickets that were
 // not published are put back. It also tells the scheduler through pace whether the partition is busy. Calls must not
 // overlap.
-func (s *Service) Fire(now int64, pace *schedule.Pace) (more bool, err error) {
+func (s *Service) Fire(now int64, pace *delaystate.Pace) (more bool, err error) {
 	st, err := s.host.OpenAvailable()
 	if err != nil {
 		return false, err
@@ -103,7 +103,7 @@ func (s *Service) Fire(now int64, pace *schedule.Pace) (more bool, err error) {
 // Lose handles a delayed batch whose record could not be read because of why. If the record is damaged or missing for
 // good, it cancels the ticket and logs the loss, so that the other messages can go on. It returns an error instead if
 // the failure may pass, or if another replica may have the record, to which it hands the leadership.
-func (s *Service) Lose(t schedule.Ticket, why error) error {
+func (s *Service) Lose(t delaystate.Ticket, why error) error {
 	if s.log.HandOverFor(why) {
 		return fmt.Errorf("%w; if no replica can read it, run millrace delay cancel %s/%d#%d", why, s.log.Topic.Name(), s.log.Number, t.Index)
 	}
@@ -129,7 +129,7 @@ func (s *Service) Lose(t schedule.Ticket, why error) error {
 
 // appendFired appends the messages of due tickets, which are in run, to the log. It then records how late they are, and
 // applies them to the state, which removes their tickets and tells the queues.
-func (s *Service) appendFired(st Locked, fired []schedule.Ticket, run protocol.Run) error {
+func (s *Service) appendFired(st Locked, fired []delaystate.Ticket, run protocol.Run) error {
 	entry := s.due.entry[:]
 	entry[0] = storage.Entry{Run: run}
 	_, err := s.appender.Append(appender.Due, s.log.VisibleWhenDurable(), entry...)
@@ -148,13 +148,13 @@ func (s *Service) appendFired(st Locked, fired []schedule.Ticket, run protocol.R
 type firedFrames struct {
 	n    atomic.Int64 // length of sent, for readers that do not hold mu
 	mu   sync.Mutex
-	sent schedule.Outgoing // guarded by mu
+	sent delaystate.Outgoing // guarded by mu
 }
 
 // note records for metrics how late some delayed batches were published. frames has one frame for each ticket in fired,
 // and begins at the offset base. It also remembers each batch's offset and due time, so that Sending can measure how
 // late it reaches a reader.
-func (f *firedFrames) note(node *env.Node, fired []schedule.Ticket, frames []byte, base uint64) {
+func (f *firedFrames) note(node *env.Node, fired []delaystate.Ticket, frames []byte, base uint64) {
 	m := node.Meters
 	if m == nil {
 		return

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
@@ -43,7 +43,7 @@ func (s *Service) List(m *protocol.ScheduleList) (reply protocol.ScheduleListRep
 }
 
 // scheduleItem describes a ticket, with its key and priority if its record is readable.
-func scheduleItem(r *storage.FrameReader, t schedule.Ticket) protocol.ScheduleItem {
+func scheduleItem(r *storage.FrameReader, t delaystate.Ticket) protocol.ScheduleItem {
 	it := protocol.ScheduleItem{Index: t.Index, Due: uint64(t.Due), Size: t.Size, Lane: protocol.LaneNormal}
 	f, err := logread.Scheduled(r, t)
 	if err != nil {
@@ -61,8 +61,8 @@ func scheduleItem(r *storage.FrameReader, t schedule.Ticket) protocol.ScheduleIt
 const ticketStep = 4096
 
 // EachTicket calls take for the waiting tickets after an index, in their order, with no lock held, until it returns false.
-func (s *Service) EachTicket(ctx context.Context, after uint64, take func(schedule.Ticket) bool) error {
-	var list []schedule.Ticket
+func (s *Service) EachTicket(ctx context.Context, after uint64, take func(delaystate.Ticket) bool) error {
+	var list []delaystate.Ticket
 	for ; ctx.Err() == nil; after = list[len(list)-1].Index {
 		st, err := s.host.OpenAvailable()
 		if err != nil {
@@ -83,7 +83,7 @@ func (s *Service) EachTicket(ctx context.Context, after uint64, take func(schedu
 }
 
 // earliest returns up to n of the tickets that follow a position, in the order in which they are due.
-func (s *Service) earliest(ctx context.Context, after schedule.Ticket, n int) ([]schedule.Ticket, error) {
+func (s *Service) earliest(ctx context.Context, after delaystate.Ticket, n int) ([]delaystate.Ticket, error) {
 	st, err := s.host.OpenAvailable()
 	if err != nil {
 		return nil, err
@@ -93,7 +93,7 @@ func (s *Service) earliest(ctx context.Context, after schedule.Ticket, n int) ([
 	if search == nil {
 		return page, nil
 	}
-	err = s.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
+	err = s.EachTicket(ctx, 0, func(t delaystate.Ticket) bool {
 		search.Examine(t)
 		return true
 	})
@@ -107,7 +107,7 @@ func (s *Service) earliest(ctx context.Context, after schedule.Ticket, n int) ([
 // position in m. Without content the items have no key, headers and value.
 func (s *Service) Peek(ctx context.Context, m *jobwire.DelayedPeek, content bool) (page jobwire.DelayedPage, err error) {
 	limit := int(min(cmp.Or(m.Limit, jobwire.MaxDelayed), jobwire.MaxDelayed))
-	after := schedule.Ticket{Due: int64(min(m.Due, math.MaxInt64)), Index: m.Index}
+	after := delaystate.Ticket{Due: int64(min(m.Due, math.MaxInt64)), Index: m.Index}
 	earliest, err := s.earliest(ctx, after, limit+1) // one more tells whether the page is the last
 	if err != nil {
 		return page, err
@@ -129,7 +129,7 @@ func (s *Service) Peek(ctx context.Context, m *jobwire.DelayedPeek, content bool
 // delayedItem describes a delayed batch for a listing. With content it includes the batch's first message, cut to the
 // size limits of a listing. If the record is unreadable, it returns only what the ticket says, so that one damaged
 // batch does not fail the page.
-func delayedItem(r *storage.FrameReader, t schedule.Ticket, content bool) jobwire.Delayed {
+func delayedItem(r *storage.FrameReader, t delaystate.Ticket, content bool) jobwire.Delayed {
 	d := jobwire.Delayed{Index: t.Index, Due: uint64(t.Due), Size: t.Size, Lane: protocol.LaneNormal}
 	f, err := logread.Scheduled(r, t)
 	if err != nil {

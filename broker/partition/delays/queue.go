@@ -7,9 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
@@ -25,11 +25,11 @@ const (
 
 // Queue is the delayed batches of a partition that have not fired. Their messages are only in the log.
 type Queue struct {
-	schedule.Book
+	delaystate.Book
 	saved   savedDelays
 	records []byte // scratch: SCHEDULE records
 
-	bars         schedule.Histogram
+	bars         delaystate.Histogram
 	first        int64 // the earliest due time
 	summarizedAt int64 // when bars and first were computed for a long queue
 }
@@ -37,14 +37,14 @@ type Queue struct {
 // Reset empties the queue before it is restored. Taking no tickets at now sets the clock of the timing wheel that
 // orders them.
 func (d *Queue) Reset(now int64) {
-	d.Book, d.saved = schedule.Book{}, savedDelays{}
+	d.Book, d.saved = delaystate.Book{}, savedDelays{}
 	d.Take(now, 0, nil)
 }
 
 // ApplySchedule enters the delayed batch of a SCHEDULE record that is replayed or received. If the record's index is
 // not its ticket, it is a later copy of the original record, and the ticket then points to the copy.
 func (d *Queue) ApplySchedule(f protocol.Frame) {
-	t := schedule.Ticket{Index: protocol.TicketOf(f), Due: int64(min(f.Prelude().DeliverAt, math.MaxInt64)), Size: uint32(len(f))}
+	t := delaystate.Ticket{Index: protocol.TicketOf(f), Due: int64(min(f.Prelude().DeliverAt, math.MaxInt64)), Size: uint32(len(f))}
 	if f.Index() != t.Index {
 		t.Carried = f.Index()
 	}
@@ -67,7 +67,7 @@ func (d *Queue) CheckRoom(batches uint32, memory *budget.Account) error {
 			Setting: "delayed_batches",
 			Hint:    "nothing was stored; no setting raises this limit: add partitions to the topic, or cancel delayed messages"}
 	}
-	return memory.Admit(budget.Delays, int64(batches)*schedule.TicketMemory)
+	return memory.Admit(budget.Delays, int64(batches)*delaystate.TicketMemory)
 }
 
 // CheckShare checks that there is room for the delayed messages of a transaction, like CheckRoom. If the transaction
@@ -109,7 +109,7 @@ func (d *Queue) toRecords(runs []storage.Entry) (records []byte, err error) {
 }
 
 // list summarizes the queue and returns up to limit of the tickets that m selects.
-func (d *Queue) list(m *protocol.ScheduleList, now int64, limit int) (reply protocol.ScheduleListReply, list []schedule.Ticket) {
+func (d *Queue) list(m *protocol.ScheduleList, now int64, limit int) (reply protocol.ScheduleListReply, list []delaystate.Ticket) {
 	h, next := d.summary(now)
 	reply = protocol.ScheduleListReply{Waiting: uint64(d.Len()), Bytes: uint64(d.Bytes()), Bars: h[:]}
 	if next != math.MaxInt64 {
@@ -127,7 +127,7 @@ const longDelayQueue = 10_000
 
 // summary returns how many batches are due in each period, and the exact earliest due time, of which Next gives only a
 // lower bound. Computing them visits every ticket, so a long queue reuses the result for a second.
-func (d *Queue) summary(now int64) (schedule.Histogram, int64) {
+func (d *Queue) summary(now int64) (delaystate.Histogram, int64) {
 	if d.Len() < longDelayQueue {
 		return d.Summary(now)
 	}
@@ -175,7 +175,7 @@ func (d *Queue) Schedule(to *appender.Appender, runs []storage.Entry, sync bool)
 		runs[i].Base = ticket
 	}
 	return end, logread.EachFrame(records, func(f protocol.Frame) error {
-		d.Add(schedule.Ticket{Index: ticket, Due: int64(f.Prelude().DeliverAt), Size: uint32(len(f))})
+		d.Add(delaystate.Ticket{Index: ticket, Due: int64(f.Prelude().DeliverAt), Size: uint32(len(f))})
 		ticket++
 		return nil
 	})

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,7 +18,7 @@ func TestTheNextDueTimeIsExactForManyDelays(t *testing.T) {
 		var d Queue
 		d.Reset(now)
 		for i := range count {
-			d.Add(schedule.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
+			d.Add(delaystate.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
 		}
 		reply, _ := d.list(&protocol.ScheduleList{Flags: protocol.ScheduleCountsOnly}, now, 0)
 		require.EqualValues(t, first, reply.Next, "%d delays", count)
@@ -31,7 +31,7 @@ func TestTheDiagnosisDoesNotReadEveryDelay(t *testing.T) {
 	var d Queue
 	d.Reset(now)
 	for i := range 1000 {
-		d.Add(schedule.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
+		d.Add(delaystate.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
 	}
 	early := time.Duration(first - d.Earliest(now))
 	require.Positive(t, early, "only reading all of them gives the exact time")
@@ -42,8 +42,8 @@ func TestDelaysThatFireOrAreCancelledFreeTheLimit(t *testing.T) {
 	memory := budget.New(budget.Unlimited).Open(1, "t")
 	var d Queue
 	d.Reset(0)
-	d.Add(schedule.Ticket{Index: 1, Due: 1, Size: 1})
-	d.Add(schedule.Ticket{Index: 2, Due: int64(time.Hour), Size: 1})
+	d.Add(delaystate.Ticket{Index: 1, Due: 1, Size: 1})
+	d.Add(delaystate.Ticket{Index: 2, Due: int64(time.Hour), Size: 1})
 	room := func(batches uint32) error { return d.CheckShare(batches, memory, true) }
 
 	require.ErrorIs(t, room(maxScheduled-1), protocol.Quota)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -36,8 +36,8 @@ func (s *Service) Relocate(ctx context.Context, offset, keep uint64) (moved bool
 	owner := s.host.Relocation()
 	var count int
 	var bytes int64
-	var first []schedule.Ticket
-	err = owner.View(func(b *schedule.Book) error {
+	var first []delaystate.Ticket
+	err = owner.View(func(b *delaystate.Book) error {
 		count, bytes = b.Within(removable.Index)
 		first = b.Movable(removable.Index, 0, 1, nil)
 		return nil
@@ -55,7 +55,7 @@ func (s *Service) Relocate(ctx context.Context, offset, keep uint64) (moved bool
 		start := s.log.Node.Now()
 		if err = c.Step(); err == nil && !c.Done {
 			took := time.Duration(s.log.Node.Now() - start)
-			err = concurrent.Sleep(ctx, min(max(took, schedule.ShortestPause), schedule.LongestPause))
+			err = concurrent.Sleep(ctx, min(max(took, delaystate.ShortestPause), delaystate.LongestPause))
 		}
 	}
 	if err == nil && c.Index > 0 {
@@ -79,12 +79,12 @@ const (
 // CarrierOwner holds a log's delay queue and its lock.
 type CarrierOwner interface {
 	// View calls f with the delay queue locked. f may call Append.
-	View(f func(*schedule.Book) error) error
+	View(f func(*delaystate.Book) error) error
 	// Append appends that many frames and returns the index of the last. With reserve they may use the disk's reserved
 	// space.
 	Append(records []byte, frames int, reserve bool) (index uint64, err error)
 	// Lose cancels a ticket whose record is permanently unreadable. It returns any other error.
-	Lose(t schedule.Ticket, why error) error
+	Lose(t delaystate.Ticket, why error) error
 }
 
 // Carrier relocates delayed messages in steps. A step lists tickets under the lock, reads their records without it,
@@ -103,8 +103,8 @@ type Carrier struct {
 	Bytes int    // their size
 	Index uint64 // of the last record; 0 = there is none
 
-	after   uint64            // tickets up to this one are done
-	tickets []schedule.Ticket // still to be read
+	after   uint64              // tickets up to this one are done
+	tickets []delaystate.Ticket // still to be read
 	frames  []byte
 	ends    []int // of the frames
 }
@@ -113,7 +113,7 @@ type Carrier struct {
 //
 // Durability: that of an append with sync. Errors: those of the owner and the disk.
 func (c *Carrier) Step() error {
-	err := c.Owner.View(func(b *schedule.Book) error {
+	err := c.Owner.View(func(b *delaystate.Book) error {
 		c.tickets = b.Movable(c.Last, c.after, RelocateStep, c.tickets[:0])
 		return nil
 	})
@@ -139,8 +139,8 @@ func (c *Carrier) Step() error {
 // read reads the SCHEDULE records of the next tickets, and leaves copies of them in c.frames for one append. It reads
 // in the order of the log, stops after RelocateStepBytes, and returns the tickets that it has copied. Tickets with
 // unreadable records are passed to unreadable and left out.
-func (c *Carrier) read() (read []schedule.Ticket, err error) {
-	slices.SortFunc(c.tickets, func(a, b schedule.Ticket) int { return cmp.Compare(a.Place(), b.Place()) })
+func (c *Carrier) read() (read []delaystate.Ticket, err error) {
+	slices.SortFunc(c.tickets, func(a, b delaystate.Ticket) int { return cmp.Compare(a.Place(), b.Place()) })
 	c.frames, c.ends = c.frames[:0], c.ends[:0]
 	r := c.Log.FrameReader()
 	defer r.Close()
@@ -168,11 +168,11 @@ func (c *Carrier) read() (read []schedule.Ticket, err error) {
 
 // unreadable handles a ticket whose record could not be read for relocation. It cancels the ticket, unless that has
 // fired, moved or been cancelled meanwhile and no longer needs the record.
-func (c *Carrier) unreadable(t schedule.Ticket, why error) error {
+func (c *Carrier) unreadable(t delaystate.Ticket, why error) error {
 	waits := false
-	err := c.Owner.View(func(b *schedule.Book) error {
+	err := c.Owner.View(func(b *delaystate.Book) error {
 		now, state, here := b.Get(t.Index)
-		waits = here && state == schedule.Pending && now.Place() == t.Place()
+		waits = here && state == delaystate.Pending && now.Place() == t.Place()
 		return nil
 	})
 	if err != nil || !waits {
@@ -183,14 +183,14 @@ func (c *Carrier) unreadable(t schedule.Ticket, why error) error {
 
 // append appends the copied records of the tickets in read, and points the tickets to the copies. The records were read
 // without the lock, so it leaves out the tickets that have fired, moved or been cancelled since.
-func (c *Carrier) append(read []schedule.Ticket) error {
-	return c.Owner.View(func(b *schedule.Book) error {
+func (c *Carrier) append(read []delaystate.Ticket) error {
+	return c.Owner.View(func(b *delaystate.Book) error {
 		// Pack the frames of the unchanged tickets at the start of c.frames.
 		size, from, kept := 0, 0, read[:0]
 		for i, t := range read {
 			frame := c.frames[from:c.ends[i]]
 			from = c.ends[i]
-			if current, state, here := b.Get(t.Index); !here || state != schedule.Pending || current != t {
+			if current, state, here := b.Get(t.Index); !here || state != delaystate.Pending || current != t {
 				continue
 			}
 			size += copy(c.frames[size:], frame)

@@ -3,9 +3,9 @@
 package delays
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/ids"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -20,8 +20,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -85,7 +85,7 @@ type Queue struct {
 type Scanner struct {
 	// immutable
 	log     *partlog.Log
-	tracker *tracker.Tracker
+	tracker *txnindex.Tracker
 	host    Host
 	pending *wait.Pool[*Scanner] // of its worker
 

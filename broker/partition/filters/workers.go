@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/broker/wait"
 )
 
@@ -33,7 +33,7 @@ func NewWorkers() *Workers {
 
 // NewScanner returns the Scanner of a partition, and assigns it to the workers in rotation. It does nothing until
 // Start. Its waiter is woken when the log grows, and then checks whether there are new messages to examine.
-func (w *Workers) NewScanner(log *partlog.Log, t *tracker.Tracker, host Host) *Scanner {
+func (w *Workers) NewScanner(log *partlog.Log, t *txnindex.Tracker, host Host) *Scanner {
 	s := &Scanner{log: log, tracker: t, host: host, pending: w.pending[w.created.Add(1)%workerCount]}
 	s.waiter.Wake = func() {
 		s.parked.Store(false)

@@ -4,10 +4,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/storage"
@@ -52,18 +52,18 @@ func (q *Queue) Advance(now int64) (more bool, err error) {
 		table.MarkDue(b)
 	}
 	q.polled, q.pollAt = nil, now+int64(batchPoll)
-	var complete []*batches.Batch
+	var complete []*flowstate.Batch
 	// cancels is how many more members this step may cancel.
 	cancels, callbackBytes := cancelsPerStep, 0
 	for n := 0; n < batchesPerStep && callbackBytes < callbackBytesPerStep && cancels > 0 && table.AnyDue(); n++ {
 		b := table.TakeDue()
-		if b.Stage == batches.Cancelled {
+		if b.Stage == flowstate.Cancelled {
 			q.cancelMembers(b, &cancels)
 		}
 		// A withheld callback is copied from the log, which is possible only once it is visible there.
-		unreadableYet := b.Stage == batches.Withheld && b.CallbackAt >= q.log.Storage.Visible().Offset
+		unreadableYet := b.Stage == flowstate.Withheld && b.CallbackAt >= q.log.Storage.Visible().Offset
 		switch ended := table.Check(b, q.owner.Machine()); {
-		case !ended && b.Stage == batches.Cancelled, unreadableYet:
+		case !ended && b.Stage == flowstate.Cancelled, unreadableYet:
 			q.polled = append(q.polled, b)
 		case ended && b.Stage.OwesCallback() && !table.AwaitsRedrive(b, now):
 			complete = append(complete, b)
@@ -91,9 +91,9 @@ func (q *Queue) Advance(now int64) (more bool, err error) {
 // appendCallbacks publishes the callbacks of batches whose parts have all ended, in one append, and applies them to the
 // state, which closes those batches. The append is limited to about callbackBytesPerStep, and the remaining batches
 // stay due for the next step.
-func (q *Queue) appendCallbacks(complete []*batches.Batch) error {
+func (q *Queue) appendCallbacks(complete []*flowstate.Batch) error {
 	var run protocol.Run
-	stored := make(map[*batches.Batch]bool)
+	stored := make(map[*flowstate.Batch]bool)
 	for _, b := range complete {
 		// Skip a batch whose enclosing batch was cancelled, and one that was due twice in this step.
 		if !b.Stage.OwesCallback() || stored[b] {
@@ -130,8 +130,8 @@ func (q *Queue) appendCallbacks(complete []*batches.Batch) error {
 // callbackFrame builds the message that starts the callback of a complete batch. Normally the batch holds the callback.
 // A withheld callback was published before, and taken back to wait for redriven steps, so it is copied from its place
 // in the log. If that message is removed or damaged for good, the batch ends without a callback, and the frame is nil.
-func (q *Queue) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
-	if b.Stage == batches.Running {
+func (q *Queue) callbackFrame(b *flowstate.Batch) (protocol.Frame, error) {
+	if b.Stage == flowstate.Running {
 		return flow.AppendCallback(nil, b.Callback, flow.Recipient(q.generation), b.Layout)
 	}
 	frames := q.log.Storage.FrameReader()

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
@@ -17,7 +17,7 @@ import (
 // cancelMembers cancels the unfinished jobs of a cancelled batch, and the batches nested in it. budget limits the work
 // under the partition's lock: each job and each range of jobs reduces it. When it is used up, the remaining ranges are
 // left for a later call.
-func (q *Queue) cancelMembers(b *batches.Batch, budget *int) {
+func (q *Queue) cancelMembers(b *flowstate.Batch, budget *int) {
 	for inner := range b.Inner() {
 		if inner.Stage.Cancellable() {
 			q.owner.LogCancellation(inner.Layout, b.Reason)
@@ -43,7 +43,7 @@ func (q *Queue) cancelMembers(b *batches.Batch, budget *int) {
 func (q *Queue) CancelLateMembers() {
 	budget := cancelsPerStep
 	for _, b := range q.polled {
-		if b.Stage == batches.Cancelled && budget > 0 {
+		if b.Stage == flowstate.Cancelled && budget > 0 {
 			q.cancelMembers(b, &budget)
 		}
 	}
@@ -125,7 +125,7 @@ func (c *cancellation) cancelCurrent(q *Queue, job uint64) (again bool, err erro
 	b := q.Batches.Of(job)
 	_, isDeadStep := q.Batches.FateOf(job)
 	switch {
-	case isDeadStep, b != nil && (b.Stage == batches.Running || b.Stage == batches.Cancelled):
+	case isDeadStep, b != nil && (b.Stage == flowstate.Running || b.Stage == flowstate.Cancelled):
 		return c.cancelEnded(q, job), nil
 	case job >= q.owner.Machine().End():
 		return true, nil
@@ -161,7 +161,7 @@ func (c *cancellation) cancelLetter(ctx context.Context, job uint64) error {
 // is not a known dead step is first recorded as one, by its address.
 func (c *cancellation) cancelDead(q *Queue, job uint64) {
 	if _, known := q.Batches.FateOf(job); !known {
-		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: []flow.Death{batches.DeathByAddress(job)}})
+		q.owner.LogDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: []flow.Death{flowstate.DeathByAddress(job)}})
 	}
 	c.cancelEnded(q, job)
 }
@@ -182,7 +182,7 @@ func (c *cancellation) cancelEnded(q *Queue, job uint64) (again bool) {
 		}
 		c.done = true
 	}
-	return b != nil && b.Stage == batches.Cancelled
+	return b != nil && b.Stage == flowstate.Cancelled
 }
 
 // cancelPassedBatches cancels the dead and redriven steps of the batches between a job and the end of its flow, whose

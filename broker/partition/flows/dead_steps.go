@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -43,7 +43,7 @@ func ReadDyingSteps(log *storage.Log, offsets []uint64) (steps []DyingStep, err 
 		if !flow.IsStep(r.Headers) {
 			continue
 		}
-		s := DyingStep{Death: flow.Death{Offset: offset, Fingerprint: batches.Fingerprint(&r), CallbackOf: flow.NoBatch}}
+		s := DyingStep{Death: flow.Death{Offset: offset, Fingerprint: flowstate.Fingerprint(&r), CallbackOf: flow.NoBatch}}
 		layout, hasLayout := flow.LayoutOf(r.Headers)
 		f, err := c.Reader.Excerpt(offset)
 		if err != nil {
@@ -142,7 +142,7 @@ func (c *CopyFinder) Find(f protocol.Frame, route func(offset, fingerprint uint6
 		passedOn := txn.Unnumbered(f) && !hasOrigin
 		// Any other step may be a copy.
 		if !isNewStep {
-			route(r.Offset, batches.Fingerprint(r), redrives > 0 && !passedOn, prelude)
+			route(r.Offset, flowstate.Fingerprint(r), redrives > 0 && !passedOn, prelude)
 		}
 	}
 }

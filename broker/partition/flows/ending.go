@@ -3,7 +3,7 @@ package flows
 import (
 	"strings"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -58,7 +58,7 @@ func (q *Queue) appendResult(job uint64, e *flow.Ending, later int64) error {
 // waits for the successor too. own is the part of the record's messages that is for this partition.
 func (q *Queue) ApplyEnding(job uint64, r *txn.Record, e *flow.Ending, own txn.Share) {
 	q.createTable()
-	share := batches.Share{Source: txn.Source{Topic: r.Source, Partition: q.log.Number}, Serial: r.Serial}
+	share := flowstate.Share{Source: txn.Source{Topic: r.Source, Partition: q.log.Number}, Serial: r.Serial}
 	if txn.Addressed(own.Frames) && !flow.Delayed(own.Frames) { // the table is not told of other frames
 		share.Messages = flow.Messages(own)
 	}

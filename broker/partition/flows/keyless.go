@@ -2,8 +2,8 @@ package flows
 
 import (
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -18,7 +18,7 @@ func (q *Queue) KeylessBatch(frames func() *storage.FrameReader) *activity.Job {
 	if q.owner.Spec().Settings.Get(protocol.SettingFair) == 0 || q.Batches.Callbacks() < 2 {
 		return nil
 	}
-	var first *batches.Batch
+	var first *flowstate.Batch
 	members := q.Batches.MembersInOrder(q.owner.Machine())
 	for range sampledRanges {
 		base, end := members.Next()

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -54,16 +54,16 @@ func (q *Queue) SetPreferred(r *queue.LeaseRequest) {
 // batches can only end if their members can finish, so a job that is itself a member gets a higher limit. A member of
 // the first batch in line is always admitted, unless the nesting can never fit.
 func (q *Queue) admitBatch(job uint64, callback protocol.Frame) error {
-	size := batches.Size(callback)
+	size := flowstate.Size(callback)
 	if err := q.checkNesting(q.Batches.NestedBytes(job), size); err != nil {
 		return err
 	}
 	membership := q.Batches.MembershipOf(job)
-	if q.Batches.Empty() || membership == batches.MemberOfFirst {
+	if q.Batches.Empty() || membership == flowstate.MemberOfFirst {
 		return nil // the new batch becomes the first, so checkNesting bounds what is admitted here
 	}
 	limit, budgetFull := q.batchLimit(), q.log.Memory.Overdrawn(budget.Transactions)
-	if membership == batches.Member { // a reserve keeps nested batches running in parallel
+	if membership == flowstate.Member { // a reserve keeps nested batches running in parallel
 		limit += limit / 4
 		budgetFull = budgetFull && q.log.Node.Memory.Free() < size
 	}

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -33,7 +33,7 @@ func (q *Queue) CancelBeforePurge(end uint64) (safeEnd uint64) {
 
 // CountBeforePurge counts the batches that CancelBeforePurge cancels on its way to end.
 func (q *Queue) CountBeforePurge(end uint64) uint64 {
-	cancelled := map[*batches.Batch]bool{}
+	cancelled := map[*flowstate.Batch]bool{}
 	for _, b := range q.awaiting(end) {
 		for waiting := range owingCallbacks(b) {
 			if cancelled[waiting] {
@@ -46,14 +46,14 @@ func (q *Queue) CountBeforePurge(end uint64) uint64 {
 }
 
 // awaiting yields the batches that wait for unsettled jobs below end, each with the first of those jobs.
-func (q *Queue) awaiting(end uint64) iter.Seq2[uint64, *batches.Batch] {
+func (q *Queue) awaiting(end uint64) iter.Seq2[uint64, *flowstate.Batch] {
 	jobs := q.owner.Machine()
 	return q.Batches.Waiting(jobs.Floor(), end, jobs)
 }
 
 // owingCallbacks yields b and the batches around it, as long as they owe a callback.
-func owingCallbacks(b *batches.Batch) iter.Seq[*batches.Batch] {
-	return func(yield func(*batches.Batch) bool) {
+func owingCallbacks(b *flowstate.Batch) iter.Seq[*flowstate.Batch] {
+	return func(yield func(*flowstate.Batch) bool) {
 		for b != nil && b.Stage.OwesCallback() && yield(b) {
 			b = b.Outer()
 		}
@@ -65,7 +65,7 @@ func owingCallbacks(b *batches.Batch) iter.Seq[*batches.Batch] {
 func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) {
 	jobs := q.owner.Machine()
 	var parts []uint64
-	counts := map[*batches.Batch]uint64{}
+	counts := map[*flowstate.Batch]uint64{}
 	for _, job := range slices.Compact(slices.Sorted(slices.Values(offsets))) {
 		state, b := jobs.State(job), q.Batches.Owner(job)
 		discarded := state == protocol.StateReady || state == protocol.StateRetrying
@@ -74,8 +74,8 @@ func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) 
 			counts[b]++
 		}
 	}
-	checked := map[*batches.Batch]bool{}
-	var whole []*batches.Batch
+	checked := map[*flowstate.Batch]bool{}
+	var whole []*flowstate.Batch
 	for _, job := range parts {
 		b := q.Batches.Owner(job)
 		if checked[b] {

@@ -1,10 +1,10 @@
 package flows
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -41,15 +41,15 @@ type Owner interface {
 //
 // Ownership: guarded by the partition's lock.
 type Queue struct {
-	Batches *batches.Table // nil until a job has continued
+	Batches *flowstate.Table // nil until a job has continued
 
 	log        *partlog.Log
 	appender   *appender.Appender
 	owner      Owner
 	generation uint32
 
-	polled           []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
-	pollAt           int64            // when to check those, ns since 1970
+	polled           []*flowstate.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
+	pollAt           int64              // when to check those, ns since 1970
 	waitingCallbacks waitingCallbacks
 }
 
@@ -61,7 +61,7 @@ func (x *Service) NewQueue(generation uint32, owner Owner) Queue {
 // createTable creates the table of batches on first use, so that a queue without flows does not pay for one.
 func (q *Queue) createTable() {
 	if q.Batches == nil {
-		q.Batches = new(batches.Table)
+		q.Batches = new(flowstate.Table)
 	}
 }
 
@@ -70,7 +70,7 @@ func (q *Queue) DropTable() { q.Batches, q.polled = nil, nil }
 
 // Reset replaces the table of batches by one that was rebuilt from the log after a failed append. The lists of polled
 // batches and waiting callbacks point into the old table, so they are emptied.
-func (q *Queue) Reset(table *batches.Table) {
+func (q *Queue) Reset(table *flowstate.Table) {
 	q.Batches, q.polled = table, nil
 	q.waitingCallbacks = waitingCallbacks{}
 }

@@ -7,9 +7,9 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -4,20 +4,20 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 )
 
 // waitingCallbacks is the complete batches of a queue whose callbacks found no disk space. They are not due meanwhile, so
 // they are not built again at each step, and cancellations get past them.
 type waitingCallbacks struct {
-	list    []*batches.Batch
+	list    []*flowstate.Batch
 	retryAt int64 // ns since 1970
 	err     error // why they wait; nil = none does
 }
 
 // add sets aside batches whose callbacks could not be stored because of err, a lack of disk space. They are tried again
 // after env.RetryPause. Batches that join during that pause do not prolong it.
-func (w *waitingCallbacks) add(list []*batches.Batch, err error, now int64) {
+func (w *waitingCallbacks) add(list []*flowstate.Batch, err error, now int64) {
 	if w.err == nil {
 		w.retryAt = now + int64(env.RetryPause)
 	}
@@ -37,7 +37,7 @@ func (w *waitingCallbacks) due(now int64) int64 {
 }
 
 // resume makes the batches due again once the pause has ended.
-func (w *waitingCallbacks) resume(table *batches.Table, now int64) {
+func (w *waitingCallbacks) resume(table *flowstate.Table, now int64) {
 	if w.due(now) > now {
 		return
 	}

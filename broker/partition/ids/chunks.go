@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
@@ -13,7 +13,7 @@ import (
 
 // idChunk is a saved chunk of message IDs. Its time is that of the steady clock.
 type idChunk struct {
-	idtable.Chunk
+	idstate.Chunk
 	id checkpoint.ChunkID
 }
 
@@ -75,7 +75,7 @@ func (m *Window) RestoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 		return nil
 	}
 	r := checkpoint.Reader{Rest: b}
-	loader := idtable.Loader{Table: &m.Table, Skip: int(r.U32()), Recall: m.steadyTimes()}
+	loader := idstate.Loader{Table: &m.Table, Skip: int(r.U32()), Recall: m.steadyTimes()}
 	for range r.Count(8 + 4 + 8) {
 		c := idChunk{id: r.U64()}
 		c.Entries = int(r.U32())

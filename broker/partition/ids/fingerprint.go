@@ -3,7 +3,7 @@ package ids
 import (
 	"bytes"
 
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -37,14 +37,14 @@ func describesAttempt(name []byte) bool {
 // message with the same ID. The content is its key, its value and its other headers in any order, except attemptHeaders.
 //
 // Checkpoints from below metadata level 9 have the hash without headers, so the probe also matches that form.
-func probeOf(r *protocol.Record) idtable.Probe {
+func probeOf(r *protocol.Record) idstate.Probe {
 	_, id, headers, _ := r.Headers.Next()
 	var sum uint64
 	for name, value, rest, ok := headers.Next(); ok; name, value, rest, ok = rest.Next() {
 		if !describesAttempt(name) {
-			sum += idtable.HeaderSum(name, value)
+			sum += idstate.HeaderSum(name, value)
 		}
 	}
-	plain := idtable.FingerprintOf(id, r.Key, r.Value)
-	return idtable.ProbeOf(plain.WithHeaders(sum), plain)
+	plain := idstate.FingerprintOf(id, r.Key, r.Value)
+	return idstate.ProbeOf(plain.WithHeaders(sum), plain)
 }

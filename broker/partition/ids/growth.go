@@ -7,7 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -104,8 +104,8 @@ const maxProbes = 4096
 type Original struct {
 	Probe     int // its number in the Query
 	Partition uint32
-	Position  idtable.Position
-	Verdict   idtable.Verdict // Repeat or Conflict
+	Position  idstate.Position
+	Verdict   idstate.Verdict // Repeat or Conflict
 }
 
 // Answer is what one or more partitions know of a Query.
@@ -122,8 +122,8 @@ func (a *Answer) Add(other Answer) {
 
 // Find returns the messages of this partition that have the IDs of q. The caller has removed the expired IDs.
 func (m *Window) Find(q Query) (found []Original) {
-	for i, probe := range idtable.Probes(q) {
-		if verdict, at := m.Table.Find(probe); verdict != idtable.New {
+	for i, probe := range idstate.Probes(q) {
+		if verdict, at := m.Table.Find(probe); verdict != idstate.New {
 			found = append(found, Original{Probe: i, Partition: m.Number, Position: at, Verdict: verdict})
 		}
 	}
@@ -133,7 +133,7 @@ func (m *Window) Find(q Query) (found []Original) {
 // claims are the IDs that the publishes of a partition are asking about, or are about to append.
 type claims struct {
 	mu     sync.Mutex
-	probes map[idtable.ID]int // how many claim each ID
+	probes map[idstate.ID]int // how many claim each ID
 }
 
 // change adds n to the claims of the IDs of q.
@@ -141,9 +141,9 @@ func (c *claims) change(q Query, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.probes == nil {
-		c.probes = map[idtable.ID]int{}
+		c.probes = map[idstate.ID]int{}
 	}
-	for _, probe := range idtable.Probes(q) {
+	for _, probe := range idstate.Probes(q) {
 		id := probe.ID()
 		c.probes[id] += n
 		if c.probes[id] == 0 {
@@ -160,7 +160,7 @@ func (c *claims) change(q Query, n int) {
 func (s *Shared) Claimed(q Query) bool {
 	s.claims.mu.Lock()
 	defer s.claims.mu.Unlock()
-	for _, probe := range idtable.Probes(q) {
+	for _, probe := range idstate.Probes(q) {
 		if s.claims.probes[probe.ID()] > 0 {
 			return true
 		}
@@ -176,7 +176,7 @@ func (r *Run) ClaimAndAsk(here uint32, shared *Shared, ask func(Query) (Answer, 
 	r.claimedIn = shared
 	for first := 0; first < len(r.records); first += maxProbes {
 		records := r.records[first:min(first+maxProbes, len(r.records))]
-		q := make(Query, 0, len(records)*idtable.ProbeBytes)
+		q := make(Query, 0, len(records)*idstate.ProbeBytes)
 		for i := range records {
 			q = records[i].probe.AppendTo(q)
 		}
@@ -196,7 +196,7 @@ func (r *Run) ClaimAndAsk(here uint32, shared *Shared, ask func(Query) (Answer, 
 // have an ID, if it was used with several keys. A repeat then counts before a conflict, and this partition before others.
 func chooseOriginals(records []offered, originals []Original, here uint32) {
 	rank := func(o Original) (n int) {
-		if o.Verdict == idtable.Repeat {
+		if o.Verdict == idstate.Repeat {
 			n += 2
 		}
 		if o.Partition == here {

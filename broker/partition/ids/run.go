@@ -5,9 +5,9 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,10 +19,10 @@ func InRun(r *protocol.Run) bool {
 
 // offered is one record of a run with IDs, and what the table said about it.
 type offered struct {
-	probe     idtable.Probe
+	probe     idstate.Probe
 	partition uint32 // of its original, if that is elsewhere
-	position  idtable.Position
-	verdict   idtable.Verdict
+	position  idstate.Position
+	verdict   idstate.Verdict
 	relative  bool // position counts from the start of the append
 	first     bool // of its frame
 	routed    bool // its producer chose the partition by the key or the ID
@@ -73,12 +73,12 @@ func (r *Run) hash(run []byte) {
 // offerTo looks up each message of the run in the table, which says whether its ID is new, and provisionally enters the
 // new ones. They get positions relative to the coming append: consecutive offsets, or if delayed, one ticket for each
 // frame. It returns false as soon as the table would have more than limit IDs.
-func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
+func (r *Run) offerTo(t *idstate.Table, delayed bool, limit int) bool {
 	// next is the position that the next new message gets.
-	next, frameHasNew := idtable.Position(0), false
+	next, frameHasNew := idstate.Position(0), false
 	r.fresh = 0
 	if delayed {
-		next = idtable.Ticket
+		next = idstate.Ticket
 	}
 	for i := range r.records {
 		o := &r.records[i]
@@ -88,7 +88,7 @@ func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
 		if o.elsewhere {
 			continue
 		}
-		if o.verdict, o.position, o.relative = t.Offer(o.probe, next); o.verdict != idtable.New {
+		if o.verdict, o.position, o.relative = t.Offer(o.probe, next); o.verdict != idstate.New {
 			continue
 		}
 		if t.Len() > limit {
@@ -114,7 +114,7 @@ func (r *Run) NewRecords(run protocol.Run) (protocol.Run, error) {
 		r.batch.Prelude = f.Prelude()
 		r.batch.Prelude.Layout, r.batch.Prelude.Codec = protocol.LayoutPlain, 0
 		for it := protocol.Records(f); it.Next(); rest = rest[1:] {
-			if rest[0].verdict != idtable.New {
+			if rest[0].verdict != idstate.New {
 				continue
 			}
 			if err := r.batch.Add(it.Record.Key, it.Record.Value, it.Record.Headers); err != nil {
@@ -140,29 +140,29 @@ func (r *Run) NewRecords(run protocol.Run) (protocol.Run, error) {
 // duplicate. base is where the new messages were appended. Neighbors with the same verdict and consecutive positions
 // share a part; offsets rise with each message, and tickets with each frame. It also counts the repeats and conflicts
 // for metrics.
-func (r *Run) parts(base uint64, counts *env.Counts) (parts []dedupe.Part) {
-	var last idtable.Position
-	var verdicts [idtable.Conflict + 1]uint64
+func (r *Run) parts(base uint64, counts *env.Counts) (parts []producerstate.Part) {
+	var last idstate.Position
+	var verdicts [idstate.Conflict + 1]uint64
 	for i := range r.records {
 		o := &r.records[i]
 		verdicts[o.verdict]++
 		if o.relative {
-			o.position += idtable.Position(base)
+			o.position += idstate.Position(base)
 		}
-		ticket := o.position&idtable.Ticket != 0
+		ticket := o.position&idstate.Ticket != 0
 		// Advance last to the position that would continue the current part.
 		if !ticket || o.first {
 			last++
 		}
 		if i == 0 || o.position != last || !o.sharesPart(&r.records[i-1]) {
-			parts = append(parts, dedupe.Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
-				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict, Elsewhere: o.elsewhere, Partition: o.partition})
+			parts = append(parts, producerstate.Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idstate.Cancelled != 0,
+				Duplicate: o.verdict == idstate.Repeat, Conflict: o.verdict == idstate.Conflict, Elsewhere: o.elsewhere, Partition: o.partition})
 		}
 		parts[len(parts)-1].Records++
 		last = o.position
 	}
-	counts.IDRepeats.Add(verdicts[idtable.Repeat])
-	counts.IDConflicts.Add(verdicts[idtable.Conflict])
+	counts.IDRepeats.Add(verdicts[idstate.Repeat])
+	counts.IDConflicts.Add(verdicts[idstate.Conflict])
 	return parts
 }
 
@@ -196,4 +196,4 @@ func NewRun() *Run { return idRuns.Get().(*Run) }
 func (r *Run) AnyNew() bool { return r.fresh > 0 }
 
 // Repeats reports whether Offer has found that a record's ID is known.
-func (r *Run) Repeats(record uint64) bool { return r.records[record].verdict != idtable.New }
+func (r *Run) Repeats(record uint64) bool { return r.records[record].verdict != idstate.New }

@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +19,7 @@ import (
 // themselves, so a crash or a failover keeps both a message and its ID, or neither.
 type Window struct {
 	*env.Scope
-	Table    idtable.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
+	Table    idstate.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
 	chunks   []idChunk         // hold the oldest part of Table
 	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
 	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
@@ -114,8 +114,8 @@ func (m *Window) neededFor(ids int) int64 {
 
 // Commit makes the IDs that Offer has entered final, now that their messages were appended at base. It returns the
 // parts of the run's receipt, which say where each duplicate is stored, or nil if all messages were new.
-func (m *Window) Commit(r *Run, base uint64) []dedupe.Part {
-	m.Table.Commit(idtable.Position(base), m.Node.Clock.Steady())
+func (m *Window) Commit(r *Run, base uint64) []producerstate.Part {
+	m.Table.Commit(idstate.Position(base), m.Node.Clock.Steady())
 	m.publish()
 	if r.fresh == len(r.records) {
 		return nil
@@ -144,7 +144,7 @@ func (m *Window) Restore(b []byte) error {
 	if m.restored {
 		return nil
 	}
-	return idtable.ReadSnapshot(b, m.recaller())
+	return idstate.ReadSnapshot(b, m.recaller())
 }
 
 // steadyTimes returns a function that converts the wall-clock time of a stored message, and reports whether it is within
@@ -165,9 +165,9 @@ func (m *Window) steadyTimes() func(stored int64) (at int64, inWindow bool) {
 // recaller returns the function that puts an ID from a checkpoint or the log back into the table. That function takes
 // the wall-clock time at which the message was stored, converts it to the table's steady clock, and skips an ID that
 // has expired.
-func (m *Window) recaller() func(idtable.Fingerprint, idtable.Position, int64) {
+func (m *Window) recaller() func(idstate.Fingerprint, idstate.Position, int64) {
 	convert := m.steadyTimes()
-	return func(f idtable.Fingerprint, position idtable.Position, stored int64) {
+	return func(f idstate.Fingerprint, position idstate.Position, stored int64) {
 		if at, inWindow := convert(stored); inWindow {
 			m.Table.Put(f, position, at)
 		}
@@ -202,9 +202,9 @@ func (m *Window) Replay(f protocol.Frame) bool {
 	}
 	put, at := m.recaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
 	for it := protocol.Records(messages); it.Next(); {
-		position := idtable.Position(it.Record.Offset)
+		position := idstate.Position(it.Record.Offset)
 		if delayed {
-			position = idtable.Ticket | idtable.Position(f.Index())
+			position = idstate.Ticket | idstate.Position(f.Index())
 		}
 		put(probeOf(&it.Record).Fingerprint, position, at)
 	}

@@ -4,10 +4,10 @@ import (
 	"context"
 	"math"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -87,7 +87,7 @@ func (j *jobSearch) stateBeforeLease() (protocol.MessageState, error) {
 		return j.State, err
 	}
 	defer q.Unlock()
-	if b := q.Batches.Owner(j.Offset); b != nil && b.Stage == batches.Cancelled {
+	if b := q.Batches.Owner(j.Offset); b != nil && b.Stage == flowstate.Cancelled {
 		return protocol.StateCancelled, nil
 	}
 	return j.State, nil

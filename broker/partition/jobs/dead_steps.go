@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -20,7 +20,7 @@ const withheldPoll = 5 * time.Second
 // readFate returns what the queue remembers of a step that has died, or of a callback that was taken back to wait for
 // redriven steps: whether it was cancelled, and where it continues. That may rest on records that are not committed, so
 // it makes the answer wait for the whole log. It skips the lock for an acked job, and if no queue has dead steps.
-func (j *jobSearch) readFate() (fate batches.Fate, known bool, err error) {
+func (j *jobSearch) readFate() (fate flowstate.Fate, known bool, err error) {
 	if j.State == protocol.StateAcked || !j.finder.host.HasDeadSteps() {
 		return fate, false, nil
 	}
@@ -30,7 +30,7 @@ func (j *jobSearch) readFate() (fate batches.Fate, known bool, err error) {
 	}
 	defer q.Unlock()
 	fate, known = q.Batches.FateOf(j.Offset)
-	if fate != (batches.Fate{}) {
+	if fate != (flowstate.Fate{}) {
 		j.relied = j.log.Storage.Written().Index
 	}
 	return fate, known, nil
@@ -84,7 +84,7 @@ func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64,
 // afterWithholding is afterRedrive for a callback that was taken back because a dead part of its batch was redriven. If
 // the callback has been stored again, it returns that offset or reports the job as superseded, depending on what the
 // client follows. Otherwise the status becomes cancelled or waiting.
-func (f *follower) afterWithholding(ctx context.Context, j *jobSearch, fate batches.Fate) (next uint64, err error) {
+func (f *follower) afterWithholding(ctx context.Context, j *jobSearch, fate flowstate.Fate) (next uint64, err error) {
 	switch {
 	case fate.Next != 0 && f.moves.Has(jobwire.AllMoves):
 		return fate.Next, nil

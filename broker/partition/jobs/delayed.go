@@ -1,9 +1,9 @@
 package jobs
 
 import (
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -13,7 +13,7 @@ import (
 
 // checkStillDelayed corrects the status of a job whose ticket is waiting. The ticket may hold a step of another queue.
 // The job may also have been cancelled in this queue, or without the other messages of its ticket.
-func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
+func (j *jobSearch) checkStillDelayed(t delaystate.Ticket) error {
 	if isUnchanged := j.id != "" && t.Carried == 0 && j.remembersTicket(); isUnchanged {
 		return nil
 	}
@@ -71,7 +71,7 @@ func (j *jobSearch) wasCancelledWhileDelayed(frames *storage.FrameReader, prelud
 func (j *jobSearch) wasInBatch() bool {
 	frames := j.log.Storage.FrameReader()
 	defer frames.Close()
-	if f, err := logread.Scheduled(frames, schedule.Ticket{Index: j.Ticket}); err == nil {
+	if f, err := logread.Scheduled(frames, delaystate.Ticket{Index: j.Ticket}); err == nil {
 		return holdsID(f, j.id)
 	}
 	return j.remembersTicket() // retention has removed the first record
@@ -80,7 +80,7 @@ func (j *jobSearch) wasInBatch() bool {
 // remembersTicket reports whether the table of IDs has the job's ID with its ticket.
 func (j *jobSearch) remembersTicket() bool {
 	at, found := j.finder.host.PositionOf(j.id)
-	return found && at&idtable.Ticket != 0 && at.Number() == j.Ticket
+	return found && at&idstate.Ticket != 0 && at.Number() == j.Ticket
 }
 
 func holdsID(f protocol.Frame, id string) bool {

@@ -13,13 +13,13 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
 	"github.com/millrace-mq/millrace/broker/partition/letters"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -35,7 +35,7 @@ type Host interface {
 	// OpenQueueAsItIs does not wait. The jobs that the queue has not reached appear to be ready.
 	OpenQueueAsItIs(name string) OpenedQueue
 	// PositionOf looks up a message ID.
-	PositionOf(id string) (at idtable.Position, found bool)
+	PositionOf(id string) (at idstate.Position, found bool)
 
 	// Relaying reports whether some messages of a transaction are not stored yet.
 	Relaying(serial uint64) bool
@@ -68,7 +68,7 @@ type Queue struct {
 	DeadLetter   string        // the topic of its dead letters
 	TTL          time.Duration // that the topic's settings give its jobs; 0 = none
 	Machine      *queue.Queue
-	Batches      *batches.Table
+	Batches      *flowstate.Table
 	OutcomeIndex *logindex.Index   // where the log has the failures and the end of each offset
 	Progress     map[uint64]string // by offset
 	Rewound      uint64            // the index of the record that began its last replay; 0 = none
@@ -82,9 +82,9 @@ type Locked interface {
 	// Watch returns the queue's changes, which from now on include those of delayed messages.
 	Watch() *Changes
 	// PositionOf looks up a message ID.
-	PositionOf(id string) (at idtable.Position, found bool)
+	PositionOf(id string) (at idstate.Position, found bool)
 	// Ticket returns a delayed batch if it is waiting, and where the log may have its end.
-	Ticket(index uint64) (t schedule.Ticket, waiting bool, end []logindex.Range)
+	Ticket(index uint64) (t delaystate.Ticket, waiting bool, end []logindex.Range)
 	// MayHaveSteps is false if no flow has reached the partition.
 	MayHaveSteps() bool
 }
@@ -94,13 +94,13 @@ type Locked interface {
 // Ownership: safe for concurrent use.
 type Finder struct {
 	log     *partlog.Log
-	tracker *tracker.Tracker
+	tracker *txnindex.Tracker
 	delays  *delays.Service
 	host    Host
 }
 
 // NewFinder returns the Finder of a partition.
-func NewFinder(log *partlog.Log, t *tracker.Tracker, delayed *delays.Service, host Host) *Finder {
+func NewFinder(log *partlog.Log, t *txnindex.Tracker, delayed *delays.Service, host Host) *Finder {
 	return &Finder{log: log, tracker: t, delays: delayed, host: host}
 }
 

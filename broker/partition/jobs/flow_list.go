@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -140,7 +140,7 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 // and fails only if the disk does.
 func (l *flowLister) addDelayed(ctx context.Context) error {
 	var failed error
-	err := l.search.finder.delays.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
+	err := l.search.finder.delays.EachTicket(ctx, 0, func(t delaystate.Ticket) bool {
 		f, err := logread.Scheduled(l.records.Reader, t)
 		if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
 			failed = l.search.log.At(err)

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/storage"
@@ -143,7 +143,7 @@ func (s *idSearch) searchFrame(f protocol.Frame, only string, locate func(offset
 }
 
 // searchTicket looks for the missing IDs in one delayed batch, and reports whether the search should continue.
-func (s *idSearch) searchTicket(t schedule.Ticket) bool {
+func (s *idSearch) searchTicket(t delaystate.Ticket) bool {
 	s.frames++
 	if f, err := logread.Scheduled(s.reader, t); err == nil { // the scheduler reports a record that cannot be read
 		s.searchFrame(f, "", func(uint64) (jobwire.Selector, bool) {

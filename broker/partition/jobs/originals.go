@@ -3,14 +3,14 @@ package jobs
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // Originals maps the offset of a redriven copy to the position that its ID has in the table.
-type Originals map[uint64]idtable.Position
+type Originals map[uint64]idstate.Position
 
 // FindOriginals prepares the cancellation of some jobs. A redriven job has the message ID of its dead original, and
 // cancelling it must mark that ID as cancelled. A later job may have reused the ID, so it follows the ID through its
@@ -46,7 +46,7 @@ func (x *Finder) FindOriginals(ctx context.Context, queue OpenedQueue, offsets [
 
 // positionOfID returns the offset or ticket that the partition's table of message IDs has for the job's ID, if it still
 // remembers that ID.
-func (j *jobSearch) positionOfID() (at idtable.Position, known bool) {
+func (j *jobSearch) positionOfID() (at idstate.Position, known bool) {
 	q, err := j.queue.Lock()
 	if err != nil { // the action that follows reports it
 		return 0, false

@@ -11,10 +11,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/ids/idtable"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/ids/idstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
@@ -151,7 +151,7 @@ func (j *jobSearch) resolveID(q Queue) error {
 	switch {
 	case !found:
 		return j.finder.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, j.log.Topic.Settings().IDWindow)
-	case at&idtable.Ticket != 0:
+	case at&idstate.Ticket != 0:
 		j.Ticket = at.Number()
 	default:
 		j.Offset = at.Number()

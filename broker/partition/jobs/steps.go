@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -123,7 +123,7 @@ func (j *jobSearch) findCallback(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if b := q.Batches.Of(j.Offset); b != nil && b.Stage == batches.Running {
+	if b := q.Batches.Of(j.Offset); b != nil && b.Stage == flowstate.Running {
 		j.waiting, j.layout = true, flow.Layout{Parent: j.Offset, Parts: slices.Clone(b.Parts)}
 		j.PartsEnded = j.Parts - uint32(min(b.Unfinished(q.Machine), uint64(j.Parts)))
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )

@@ -3,9 +3,9 @@ package producers
 import (
 	"cmp"
 
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -35,7 +35,7 @@ func (t *Table) Close(id uint64) error {
 func (t *Table) noteClosed(id uint64) (appended bool, err error) {
 	d := t.Lock()
 	defer d.Unlock()
-	records, ok := dedupe.AppendClosed(d.closed.Bytes, &d.Sequences, id)
+	records, ok := producerstate.AppendClosed(d.closed.Bytes, &d.Sequences, id)
 	if !ok {
 		return false, nil
 	}

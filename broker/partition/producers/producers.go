@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/appender"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -31,9 +31,9 @@ const spareProducers = 9 * protocol.MaxProducers
 
 // Receipt is the result of appending one run.
 type Receipt struct {
-	Index uint64        // the run is durable once the log is durable up to this index
-	Parts []dedupe.Part // nil = the whole run was appended, starting at its entry's Base
-	Err   error         // why nothing of the run was appended
+	Index uint64               // the run is durable once the log is durable up to this index
+	Parts []producerstate.Part // nil = the whole run was appended, starting at its entry's Base
+	Err   error                // why nothing of the run was appended
 }
 
 // Table remembers the latest sequence numbers of each idempotent producer, so that a batch which a producer sends again
@@ -42,7 +42,7 @@ type Table struct {
 	// immutable
 	log      *partlog.Log
 	appender *appender.Appender
-	tracker  *tracker.Tracker
+	tracker  *txnindex.Tracker
 
 	mu      sync.Mutex
 	guarded Locked
@@ -54,8 +54,8 @@ type Table struct {
 
 // Locked is the state of a Table, from Lock until Unlock.
 type Locked struct {
-	Tracker   tracker.Writer
-	Sequences dedupe.Table
+	Tracker   txnindex.Writer
+	Sequences producerstate.Table
 	Runs      []storage.Entry // accepted batches that are about to be appended
 	Dirty     bool            // it changed since the last checkpoint
 
@@ -65,9 +65,9 @@ type Locked struct {
 }
 
 // Attach prepares a zero Table, and gives it the only Writer of the partition's tracker.
-func (t *Table) Attach(log *partlog.Log, a *appender.Appender, w tracker.Writer) {
+func (t *Table) Attach(log *partlog.Log, a *appender.Appender, w txnindex.Writer) {
 	t.log, t.appender, t.tracker = log, a, w.Tracker
-	t.guarded = Locked{of: t, Tracker: w, Sequences: dedupe.Table{Limit: protocol.MaxProducers, Spare: spareProducers, Keeps: w.Has}}
+	t.guarded = Locked{of: t, Tracker: w, Sequences: producerstate.Table{Limit: protocol.MaxProducers, Spare: spareProducers, Keeps: w.Has}}
 }
 
 // Lock waits for the table.
@@ -96,7 +96,7 @@ func (d *Locked) TakeAll(entries []storage.Entry, receipts []Receipt, now uint64
 			continue
 		}
 		parts, err := d.Sequences.Take(&entries[i].Run, false, now)
-		if i > 0 && errors.Is(err, dedupe.ErrRepeats) {
+		if i > 0 && errors.Is(err, producerstate.ErrRepeats) {
 			break
 		}
 		receipts = append(receipts, Receipt{Parts: parts, Err: refusal(err)})
@@ -128,7 +128,7 @@ func (d *Locked) gather() {
 // refusal turns dedupe.ErrRepeats into an error for the client. TakeAll has already handled a repeat of an earlier run,
 // so here it means that one run contains the same batch twice.
 func refusal(err error) error {
-	if errors.Is(err, dedupe.ErrRepeats) {
+	if errors.Is(err, producerstate.ErrRepeats) {
 		return &protocol.Error{Code: protocol.OutOfSequence, Detail: "a run contains the same batch twice"}
 	}
 	return err

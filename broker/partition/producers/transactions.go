@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/millrace-mq/millrace/broker/partition/logread"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
@@ -39,7 +39,7 @@ func rangeAfter(list []txn.Range, offset uint64) txn.Range {
 	if i := sort.Search(len(list), func(i int) bool { return list[i].End > offset }); i < len(list) {
 		return list[i]
 	}
-	return tracker.NoRange
+	return txnindex.NoRange
 }
 
 // nextChecked returns the next frames at c like Reader.Next, but also hides aborted messages in the archive that the
@@ -67,7 +67,7 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 		// Find the first aborted range. The section is good if it ends before that, and within the window that was
 		// examined.
 		w, err := s.reader.windowAt(segment, before.Offset)
-		hidden := tracker.NoRange
+		hidden := txnindex.NoRange
 		if err == nil {
 			hidden = rangeAfter(w.hidden, before.Offset)
 			if c.Offset <= min(hidden.Base, w.to) {

@@ -12,9 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/memory/budget"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
-	"github.com/millrace-mq/millrace/broker/partition/tracker/txnstate"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnstate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
@@ -141,7 +141,7 @@ func (l *forgottenLog) visible(offsets ...uint64) (got []uint64) {
 	settings, err := catalog.SettingsOf(l.cleanup, nil)
 	require.NoError(l, err)
 	log := &partlog.Log{Storage: l.log, Scope: env.Scope{Topic: &topic{settings: settings}, Memory: budget.New(budget.Unlimited).Open(1, "t")}}
-	var tr tracker.Tracker
+	var tr txnindex.Tracker
 	w := tr.Attach(log)
 	require.NoError(l, w.Recall((&txn.End{Producer: archivedProducer, Aborted: []txn.Range{{Base: 99, End: 100}}}).Frame()))
 	w.Forget(100)

@@ -5,8 +5,8 @@ package reading
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -14,7 +14,7 @@ import (
 type Reader struct {
 	// immutable
 	Log     *partlog.Log
-	Tracker *tracker.Tracker
+	Tracker *txnindex.Tracker
 
 	window atomic.Pointer[outcomeWindow] // the last one that a reader of the archive needed
 }

@@ -6,10 +6,10 @@ import (
 	"math"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/flows/batches"
+	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
@@ -82,7 +82,7 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	if err != nil {
 		return nil, err
 	}
-	var deadCallbacks []batches.DeadCallback
+	var deadCallbacks []flowstate.DeadCallback
 	if n.Batches, deadCallbacks, err = r.unfinishedBatches(); err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold
 // generation, the log index at which each queue's oldest open batch begins. A rewrite keeps the queue's records from
 // there on. A batch is closed when its callback dies, so the dead callbacks of queues with retain are listed under the
 // same lock.
-func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, dead []batches.DeadCallback, err error) {
+func (r *Service) unfinishedBatches() (oldest map[uint32]uint64, dead []flowstate.DeadCallback, err error) {
 	st, err := r.host.Open()
 	if err != nil {
 		return nil, nil, err
@@ -230,7 +230,7 @@ func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
 // addParts makes a rewrite keep what dead callbacks would read after a redrive. A part can continue in further steps,
 // so that is all steps of their flows while their batches ran. It follows addOpenFlows, which finds out whose letters
 // still wait.
-func (r *Service) addParts(ctx context.Context, n *Needs, dead []batches.DeadCallback) error {
+func (r *Service) addParts(ctx context.Context, n *Needs, dead []flowstate.DeadCallback) error {
 	log := r.partLog.Storage
 	n.parts = keptJobs{most: maxListed}
 	steps := logread.Range{From: math.MaxUint64}

@@ -17,17 +17,17 @@ import (
 	"math"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/broker/partition/appender"
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/broker/partition/commits"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/broker/partition/delays"
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/flows"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/appender"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
-	"github.com/millrace-mq/millrace/broker/partition/tracker"
+	"github.com/millrace-mq/millrace/broker/partition/txn/txnindex"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -70,7 +70,7 @@ type Locked interface {
 	// CatchUp extends an existing queue to the visible end, and reports whether it knows all its messages before stop.
 	CatchUp(generation uint32, stop uint64) (complete bool)
 	MayHaveFlows() bool
-	Cron() *recurring.State
+	Cron() *cron.State
 	NewestGeneration() uint32
 	PendingSerials() []uint64 // of the transactions that have shares to relay
 	// IndexOf returns the index and append time of the first frame at or after offset.
@@ -106,7 +106,7 @@ type Service struct {
 	checkpoints *checkpoint.Saver
 	delays      *delays.Service
 	reader      *reading.Reader
-	tracker     *tracker.Tracker
+	tracker     *txnindex.Tracker
 	groups      *commits.Groups
 	node        *Node
 	host        Host

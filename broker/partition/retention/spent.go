@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -32,7 +32,7 @@ type Spent struct {
 	Live   map[uint32]bool                                    // generations of subscriptions
 	Group  func(name string) (committed uint64, epoch uint32) // newest position and owner epoch of a group
 
-	delayed schedule.Book
+	delayed delaystate.Book
 	cron    []uint64 // sorted indexes of the records that recurring schedules need
 	pending []uint64 // serials of transactions
 	hidden  uint64   // the start of the partition, if the log has messages before it

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/internal/jsonschema"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/schemawire"
@@ -178,7 +178,7 @@ func (v *Violations) Refuses(skipped func(record uint64) bool) error {
 
 // RefusesTaken returns the refusal for a run with sequence numbers, or nil. parts says which of its records are
 // duplicates. Those were accepted earlier, so their violations do not count.
-func (v *Violations) RefusesTaken(parts []dedupe.Part) error {
+func (v *Violations) RefusesTaken(parts []producerstate.Part) error {
 	var start uint64
 	return v.Refuses(func(record uint64) bool {
 		for len(parts) > 0 && record >= start+uint64(parts[0].Records) {

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
 	"github.com/millrace-mq/millrace/broker/partition/env"
-	"github.com/millrace-mq/millrace/broker/partition/partlog"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
 )
 
 // Step does a bounded amount of a partition's work that is due, and reports whether more is.
-type Step func(now int64, pace *schedule.Pace) (more bool, err error)
+type Step func(now int64, pace *delaystate.Pace) (more bool, err error)
 
 // Timer is a partition's part of the scheduler.
 type Timer struct {
@@ -25,8 +25,8 @@ type Timer struct {
 	due  atomic.Int64 // ns since 1970; MaxInt64 = never
 	late atomic.Int64 // when a step last failed; 0 = it succeeded
 
-	turn sync.Mutex    // held during a step
-	pace schedule.Pace // guarded by turn
+	turn sync.Mutex      // held during a step
+	pace delaystate.Pace // guarded by turn
 
 	// guarded by Scheduler.mu
 	at       int64 // its key in the heap

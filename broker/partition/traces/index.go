@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/broker/partition/checkpoint"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/protocol"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
-	"github.com/millrace-mq/millrace/broker/partition/delays/schedule"
-	"github.com/millrace-mq/millrace/broker/partition/logindex"
-	"github.com/millrace-mq/millrace/broker/partition/logread"
+	"github.com/millrace-mq/millrace/broker/partition/delays/delaystate"
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/broker/partition/reading"
 	"github.com/millrace-mq/millrace/broker/partition/traces/trace"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,7 +26,7 @@ type Host interface {
 	// RecordsOfTicket returns Index.ChangesOfTicket, and where the ticket may have fired.
 	RecordsOfTicket(ticket uint64) (changes, firing []logindex.Range)
 	// EachNewestTicket passes the newest waiting batches, within two limits, to take until it returns false.
-	EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error
+	EachNewestTicket(ctx context.Context, count int, bytes int64, take func(delaystate.Ticket) bool) error
 }
 
 // Trace answers a request for the history of messages in a partition. It sets up a TraceSource with the partition's log
@@ -295,8 +295,8 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *protocol.Trace) error {
 	r := s.Log.FrameReader()
 	defer r.Close()
-	var matches []schedule.Ticket
-	err := s.host.EachNewestTicket(ctx, maxSearchedTickets, maxSearchedTicketBytes, func(t schedule.Ticket) bool {
+	var matches []delaystate.Ticket
+	err := s.host.EachNewestTicket(ctx, maxSearchedTickets, maxSearchedTicketBytes, func(t delaystate.Ticket) bool {
 		frame, err := logread.Scheduled(r, t)
 		if err != nil { // the scheduler reports the loss
 			return true

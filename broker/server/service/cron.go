@@ -2,14 +2,14 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/broker/partition/recurring"
+	"github.com/millrace-mq/millrace/broker/partition/cron"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
 )
 
 // schedules returns the recurring schedules of the request's topic.
-func (c *call) schedules() (*recurring.Service, error) {
+func (c *call) schedules() (*cron.Service, error) {
 	t, err := c.topic()
 	if err != nil {
 		return nil, err
@@ -18,8 +18,8 @@ func (c *call) schedules() (*recurring.Service, error) {
 }
 
 // schedulesOf returns the recurring schedules of a topic, which one fixed partition keeps for all.
-func schedulesOf(t *broker.Topic) (*recurring.Service, error) {
-	p, err := t.Partition(recurring.Partition)
+func schedulesOf(t *broker.Topic) (*cron.Service, error) {
+	p, err := t.Partition(cron.Partition)
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/partition/recurring/cron"
+	"github.com/millrace-mq/millrace/broker/partition/cron/cronstate"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/internal/parse"
@@ -54,13 +54,13 @@ func (s *Set) readSchedule(sec *section, found *problems) {
 		found.add(sec.at, errors.New("a schedule needs a line such as cron = 0 9 * * MON"))
 		return
 	}
-	d.hasZone = sec.has(keyZone) || cron.NamesZone(d.cron.Expression)
+	d.hasZone = sec.has(keyZone) || cronstate.NamesZone(d.cron.Expression)
 	spec, err := specOf(&d.cron)
 	if err != nil {
 		found.add(sec.at, plain(err))
 		return
 	}
-	found.add(sec.placeOf(keyCron), plain(cron.Normalize(&spec)))
+	found.add(sec.placeOf(keyCron), plain(cronstate.Normalize(&spec)))
 	d.cron.Expression, d.cron.Zone = spec.Expression, spec.Zone
 	s.schedules = append(s.schedules, d)
 }
@@ -83,7 +83,7 @@ func (d *schedule) read(e entry) (err error) {
 	case keyCron:
 		d.cron.Expression = e.value
 	case keyZone:
-		if _, err = cron.Parse("@daily", e.value); err != nil {
+		if _, err = cronstate.Parse("@daily", e.value); err != nil {
 			return fmt.Errorf("unknown time zone %.60q; expected a name such as Europe/Berlin", e.value)
 		}
 		d.cron.Zone = e.value
@@ -187,8 +187,8 @@ func (d *schedule) over(have client.Cron) client.Cron {
 	if !d.hasMessage() {
 		next.Key, next.Value, next.Headers = have.Key, have.Value, have.Headers
 	}
-	was, errWas := cron.Parse(have.Expression, have.Zone)
-	is, errIs := cron.Parse(next.Expression, next.Zone)
+	was, errWas := cronstate.Parse(have.Expression, have.Zone)
+	is, errIs := cronstate.Parse(next.Expression, next.Zone)
 	if errWas == nil && errIs == nil && was.Equal(is) {
 		next.Expression = have.Expression
 	}
@@ -266,14 +266,14 @@ func (p *plan) countSchedule(ctx context.Context, d *schedule, state *topicState
 		}
 	}
 	*state.scheduleCount++
-	p.conflict(d.section, "", cron.CheckCount(*state.scheduleCount))
+	p.conflict(d.section, "", cronstate.CheckCount(*state.scheduleCount))
 	return nil
 }
 
 // checkMessage records a conflict if the topic would refuse the message of a schedule.
 func (p *plan) checkMessage(d *schedule, state *topicState, next *client.Cron) {
 	spec, err := specOf(next)
-	p.conflict(d.section, keyValue, cmp.Or(err, cron.CheckSize(&spec, state.setting(protocol.SettingMaxMessageBytes))))
+	p.conflict(d.section, keyValue, cmp.Or(err, cronstate.CheckSize(&spec, state.setting(protocol.SettingMaxMessageBytes))))
 	if state.enforced == nil || next.Value == nil {
 		return
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 )
 
 // A partition remembers the sequence numbers of a limited number of producers, and evicts the one idle longest when it
@@ -18,7 +18,7 @@ const (
 
 	// recentBatch is the age up to which a batch was created after its producer's eviction. The other half of the time
 	// for which a partition remembers every producer allows for a wrong clock.
-	recentBatch = dedupe.Settle / 2
+	recentBatch = producerstate.Settle / 2
 )
 
 // doubtfulBatches are the batches of an evicted producer that a writer has refused because they may be stored already.

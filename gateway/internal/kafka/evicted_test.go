@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -19,7 +19,7 @@ func startWithOneProducer(t *testing.T, evicts bool) (e *env, displace func()) {
 	e.createTopic("orders", 1)
 	topic, err := e.broker.Broker.Topic("orders")
 	require.NoError(t, err)
-	topic.Partitions()[0].Inspect().Producers(func(table *dedupe.Table) {
+	topic.Partitions()[0].Inspect().Producers(func(table *producerstate.Table) {
 		table.Limit = 1
 		if evicts {
 			table.Spare = 0
@@ -27,11 +27,11 @@ func startWithOneProducer(t *testing.T, evicts bool) (e *env, displace func()) {
 	})
 	p := e.rawProducer("nightly", explicit)
 	return e, func() {
-		e.broker.Advance(2 * dedupe.Settle)
+		e.broker.Advance(2 * producerstate.Settle)
 		p.write("other")
 		require.NoError(t, p.finish(true))
 		testenv.Sleep(time.Second)
-		e.broker.Advance(2 * dedupe.Settle)
+		e.broker.Advance(2 * producerstate.Settle)
 	}
 }
 

@@ -4,7 +4,7 @@
 set -euo pipefail
 [ $$ = 1 ] || { echo "this script must run in new namespaces" >&2; exit 1; }
 umask 022
-units=$PWD/../systemd
+units=$PWD/../../deploy/systemd
 
 mount -t tmpfs -o mode=755 tmpfs "$1"
 cd "$1"

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/broker/group"
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -54,12 +54,12 @@ type memoryPart struct {
 	frames    []protocol.Frame // stored
 	end       uint64
 	queues    map[string]*memoryQueue
-	producers dedupe.Table
+	producers producerstate.Table
 	deleted   bool // with its topic
 }
 
 func newMemoryPart() *memoryPart {
-	return &memoryPart{producers: dedupe.Table{Limit: protocol.MaxProducers}}
+	return &memoryPart{producers: producerstate.Table{Limit: protocol.MaxProducers}}
 }
 
 // StartMemory starts a Memory on a free loopback port. The caller must close it.

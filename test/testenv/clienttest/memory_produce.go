@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/millrace-mq/millrace/broker/partition/producers/dedupe"
+	"github.com/millrace-mq/millrace/broker/partition/producers/producerstate"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -39,7 +39,7 @@ func (c *memoryConn) data(f []byte) error {
 	case c.run.Level() == protocol.LevelNone:
 		return nil
 	case parts == nil:
-		return c.ack(dedupe.Part{Base: base, Records: uint32(run.Records)}, 0)
+		return c.ack(producerstate.Part{Base: base, Records: uint32(run.Records)}, 0)
 	}
 	for i, part := range parts {
 		flags := uint8(0)
@@ -56,7 +56,7 @@ func (c *memoryConn) data(f []byte) error {
 	return nil
 }
 
-func (c *memoryConn) ack(p dedupe.Part, flags uint8) error {
+func (c *memoryConn) ack(p producerstate.Part, flags uint8) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	c.run.PutAck(protocol.LevelWritten, protocol.OK, c.run.Handle(), p.Base, p.Records, 0)
@@ -75,14 +75,14 @@ func (c *memoryConn) refuseRun(why error) error {
 
 // appendRun appends the batches of a run that are not duplicates. parts is nil if there were no duplicates, and the run
 // is then stored from base on.
-func (m *Memory) appendRun(p *memoryPart, run *protocol.Run) (base uint64, parts []dedupe.Part, err error) {
+func (m *Memory) appendRun(p *memoryPart, run *protocol.Run) (base uint64, parts []producerstate.Part, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := &p.producers
 	defer t.Done()
 	base = p.end
 	if parts, err = t.Take(run, false, math.MaxUint64); err != nil {
-		if errors.Is(err, dedupe.ErrRepeats) {
+		if errors.Is(err, producerstate.ErrRepeats) {
 			err = &protocol.Error{Code: protocol.OutOfSequence, Detail: "a run contains the same batch twice"}
 		}
 		return 0, nil, err

@@ -1,0 +1,32 @@
+package txncommit
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/memory/budget"
+	"github.com/millrace-mq/millrace/broker/partition/env"
+	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/txn"
+)
+
+func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
+	const limit = 100 << 10
+	log := &partlog.Log{Scope: env.Scope{Memory: budget.New(limit).Open(1, "t")}}
+	s := &Service{log: log, relays: NewRelays()}
+	x, share := s.NewState(), txn.Share{Frames: make([]byte, limit)}
+	request := &txn.Request{Shares: []txn.Share{share}}
+	serial, err := x.Admit(request, 0)
+	require.NoError(t, err, "one always fits")
+	x.Outbox.Add(&txn.Record{Serial: serial, Shares: request.Shares}, 0)
+	x.updateGauges(false)
+
+	_, err = x.Admit(request, 0)
+	require.ErrorIs(t, err, protocol.Throttled)
+	x.finish(share.Target, x.Outbox.Next(share.Target))
+	x.updateGauges(false)
+	_, err = x.Admit(request, 0)
+	require.NoError(t, err)
+}
