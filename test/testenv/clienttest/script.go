@@ -1,7 +1,7 @@
-// Package clienttest provides fake brokers for tests of clients. They listen on TCP by default.
+// Package clienttest provides a scripted broker for tests of clients. It listens on TCP by default.
 //
 // A Script is driven by the test, which expects and sends frames, drops connections, and sends garbage or single
-// bytes. A Memory serves requests by itself.
+// bytes.
 package clienttest
 
 import (
