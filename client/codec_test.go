@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	jobs "github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -139,7 +139,7 @@ func TestTypedGroupHandlerGetsTheOtherRecordsInOrder(t *testing.T) {
 		defer stop()
 		require.NoError(t, g.Work(ctx, func(ctx context.Context, records []*client.Record) error {
 			err := typed(ctx, records)
-			if verb, _, _ := jobs.VerdictOf(err); verb == protocol.SettleDead && len(records) == 1 {
+			if raw.IsDead(err) && len(records) == 1 {
 				dead = append(dead, records[0].Offset)
 				return nil
 			}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/internal/group"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clienttest"
@@ -105,15 +105,9 @@ func TestMemberRefusesALostEpochInWhichItsTransactionSentAnOffset(t *testing.T) 
 		conn.until("subscribe t/0:5 0")
 		conn.Deliver(conn.subs["t/0"], 0, 1, clienttest.Stored(0, "a"))
 		b, _ := m.next()
-		batch := (*group.Batch)(b)
-		in, err := group.NewInput(batch)
-		require.NoError(t, err)
-		for range in.Records(batch, func() bool { return true }, new(atomic.Uint64)) {
-		}
-		_, consumed, err := in.Offset(t.Context())
+		consumed, err := raw.SkipAsCommitted(t.Context(), b)
 		require.NoError(t, err)
 		require.True(t, consumed)
-		in.Committed()
 		m.done()
 
 		conn.tell(&protocol.GroupPush{Lost: append(heldAt(0, 5), heldAt(1, 5)...)})

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
@@ -62,7 +63,9 @@ func TestRefusedCancelOfOneJobKeepsItsBatch(t *testing.T) {
 		ticket := delayTogether(t, c, q, "a", "b")
 		cancel := func(flags uint16, id string) (bool, error) {
 			m := protocol.ScheduleTicket{Index: ticket, Due: jobwire.HashID([]byte(id))}
-			return client.Reschedule(c, ctx, protocol.OpScheduleCancel, flags, "t", m)
+			var reply protocol.ScheduleReply
+			err := raw.Of(c).AskWithFlags(ctx, protocol.OpScheduleCancel, flags, "t", &m, &reply)
+			return reply.Done, err
 		}
 		_, err := cancel(protocol.CancelOne|protocol.CancelFreeIDs, "a")
 		require.ErrorContains(t, err, "cannot be combined")

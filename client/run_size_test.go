@@ -1,7 +1,9 @@
 package client_test
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"net"
 	"slices"
 	"strconv"
@@ -295,12 +297,41 @@ func TestRunsGrowOnlyAsFarAsTheBrokerCanReadThem(t *testing.T) {
 	})
 }
 
+// withoutRunLimit is a connection whose response to HELLO allows runs of any valid size.
+type withoutRunLimit struct {
+	net.Conn
+	input io.Reader
+}
+
+func (c *withoutRunLimit) Read(b []byte) (int, error) {
+	if c.input == nil {
+		var h protocol.Header
+		if _, err := io.ReadFull(c.Conn, h[:]); err != nil {
+			return 0, err
+		}
+		payload := make([]byte, h.PayloadSize())
+		if _, err := io.ReadFull(c.Conn, payload); err != nil {
+			return 0, err
+		}
+		var hello protocol.HelloReply
+		if err := hello.Decode(payload); err != nil {
+			return 0, err
+		}
+		hello.MaxRun = protocol.MaxRun
+		c.input = io.MultiReader(bytes.NewReader(hello.AppendTo(h[:])), c.Conn)
+	}
+	return c.input.Read(b)
+}
+
 func TestABrokerWithLittleMemoryGetsLargeRunsInParts(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := newBulkLoad(t, brokertest.Options{Server: littleMemory})
-		p := producer(t, b.client)
+		unaware := open(t, b.broker.Addr(), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := b.dial(ctx, network, addr)
+			return &withoutRunLimit{Conn: nc}, err
+		}))
+		p := producer(t, unaware)
 		b.publish(p, 1)
-		client.IgnoreRunLimit(p, "t")
 		b.publish(p, 24*bulkPerMiB)
 		tooLarge := b.largeRuns(1 << 20)
 		require.Positive(t, tooLarge)

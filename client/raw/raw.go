@@ -5,8 +5,10 @@ package raw
 import (
 	"context"
 	"iter"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/reader"
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -33,6 +35,18 @@ func (c Client) Ask(
 	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
 ) error {
 	return wire.LinkOf(c.Client).Ask(ctx, op, key, ask, answer)
+}
+
+// AskWithFlags is Ask for a request that has flags, arguments and a response.
+func (c Client) AskWithFlags(
+	ctx context.Context, op protocol.Opcode, flags uint16, key string,
+	ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error },
+) error {
+	reply, err := wire.LinkOf(c.Client).Request(ctx, op, flags, key, ask.AppendTo(nil))
+	if err != nil {
+		return err
+	}
+	return answer.Decode(reply)
 }
 
 // AlterAndDiscard is AlterSubscription, or with complete DeclareSubscription, for a user who has confirmed that the
@@ -80,4 +94,26 @@ func NoSettleBatching() client.QueueOption {
 		c.Single = true
 		return nil
 	}
+}
+
+// IsDead reports whether a handler's error asks for a dead letter, as those of client.Dead do.
+func IsDead(err error) bool {
+	verb, _, _ := queue.VerdictOf(err)
+	return verb == protocol.SettleDead
+}
+
+// SkipAsCommitted consumes a batch as a transaction does whose commit succeeds, and sends nothing. It is for tests of a
+// member against a scripted broker.
+func SkipAsCommitted(ctx context.Context, b *client.GroupBatch) (consumed bool, err error) {
+	batch := (*group.Batch)(b)
+	in, err := group.NewInput(batch)
+	if err != nil {
+		return false, err
+	}
+	for range in.Records(batch, func() bool { return true }, new(atomic.Uint64)) {
+	}
+	if _, consumed, err = in.Offset(ctx); err == nil {
+		in.Committed()
+	}
+	return consumed, err
 }
