@@ -71,7 +71,7 @@ ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := $(addprefix ../,test/docstest test/integration cmd/millrace storage test/crash \
              api/httpapi broker/cluster gateway/internal/kafka gateway/cmd/millrace-gateway gateway/internal/sqs \
-             broker/backup broker/server test/powercut client broker/cluster/replica broker)
+             broker/backup broker/server test/powercut test/client broker/cluster/replica broker)
 
 # The seeded runtime needs a second build of every package, so make test uses it only with ALL=yes.
 # SIMULATION=no then leaves these tests to make sim-test.
