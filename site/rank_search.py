@@ -19,7 +19,7 @@ class Rank(IntEnum):
 
 
 GENERATED = re.compile(r"reference/(\w+-api|cli|config|gateway|metrics|protocol|routes|settings)\.html")
-BACKGROUND = re.compile(r"contributing/|design/|operations/changelog\.html|reference/releases\.html")
+BACKGROUND = re.compile(r"contributing/|operations/changelog\.html")
 
 # The statement with which the minified worker sorts its results, such as `l.items.sort(ht(...s))`.
 SORT = re.compile(r"\.items\.sort\([\w$]+\(\.\.\.[\w$]+\)\)")

@@ -40,7 +40,6 @@ READERS = {
     "For operators": "operations",
     "Reference": "reference",
     "For contributors": "contributing",
-    "Design": "design",
 }
 
 Files = dict[Path, Path]  # from the path in the repository to the path in the site

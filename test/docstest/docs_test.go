@@ -233,7 +233,6 @@ func TestDocumentsThatReleasesNameExist(t *testing.T) {
 // TestOldReleasesAreOnOnePage keeps the exceptions for old releases out of the reference and the operators' pages.
 func TestOldReleasesAreOnOnePage(t *testing.T) {
 	mayNameReleases := []string{
-		"docs/reference/releases.md",
 		"docs/reference/config.md",   // the values of upgrade.hold
 		"docs/reference/protocol.md", // a client must work with every release
 		"docs/operations/upgrade.md",
@@ -247,7 +246,7 @@ func TestOldReleasesAreOnOnePage(t *testing.T) {
 			continue
 		}
 		if found := release.FindString(text); found != "" {
-			t.Errorf("%s names the release%s: move the note to docs/reference/releases.md", name, found)
+			t.Errorf("%s names the release%s: move the note to docs/operations/upgrade.md", name, found)
 		}
 	}
 }
@@ -257,7 +256,7 @@ func TestApplicationPagesHaveNoHistory(t *testing.T) {
 	history := regexp.MustCompile(`\b0\.\d+\.0\b|/design/`)
 	for name, text := range documents(t) {
 		if filepath.Dir(name) == "docs/applications" {
-			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/reference/releases.md", name)
+			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/operations/upgrade.md", name)
 		}
 	}
 }

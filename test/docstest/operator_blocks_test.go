@@ -17,8 +17,6 @@ var notRun = map[string]string{
 	"deployment/compose": "needs a Docker engine",
 	"deployment/gateways-in-the-nodes-of-compose": "needs a Docker engine; TestComposeRunsAGatewayInEachNode uses its certificate and files",
 	"install/container":                           "needs a Docker engine; TestReleaseImage starts the image with its variables",
-	"measurements/backup-transfers":               "benchmarks that take hours",
-	"measurements/continuous-backups":             "a benchmark with a gigabyte of data",
 	"deployment/turn-on-tls-between-running-pods": "needs Kubernetes, and TestKubernetes installs its pods with TLS",
 	"deployment/grow-a-volume":                    "needs a Kubernetes whose volumes can grow",
 	"install/with-go":                             "needs the published repository",
