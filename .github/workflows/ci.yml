@@ -20,7 +20,7 @@ jobs:
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -40,7 +40,7 @@ jobs:
       image: golang:1.27-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility gates build earlier releases
           persist-credentials: false
@@ -56,7 +56,7 @@ jobs:
         run: echo "VERSION=$VERSION" >> "$GITHUB_ENV"
       - run: .ci/run ${{ matrix.stage }}
       - if: inputs.version && matrix.stage == 'release'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist

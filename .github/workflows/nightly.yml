@@ -21,7 +21,7 @@ jobs:
       options: --privileged --init
       volumes: ["/dev:/dev"] # for loop devices that are created after the container
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility gates build earlier releases
           persist-credentials: false
@@ -33,7 +33,7 @@ jobs:
     timeout-minutes: 30
     container: golang:1.27-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: chown -R root:root . # git refuses a checkout of another user

@@ -6,7 +6,7 @@ replace github.com/millrace-mq/millrace => ../..
 
 require (
 	github.com/millrace-mq/millrace v0.0.0-00010101000000-000000000000
-	github.com/pb33f/libopenapi v0.46.0
+	github.com/pb33f/libopenapi v0.47.1
 	github.com/pb33f/libopenapi-validator v0.17.1
 	github.com/stretchr/testify v1.12.1
 )
@@ -18,7 +18,7 @@ require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/go-openapi/jsonpointer v1.0.4 // indirect
 	github.com/pb33f/go-yaml v0.2.0 // indirect
-	github.com/pb33f/jsonpath v0.8.5 // indirect
+	github.com/pb33f/jsonpath v0.8.6 // indirect
 	github.com/pb33f/jsonschema/v6 v6.1.0 // indirect
 	github.com/pb33f/ordered-map/v2 v2.3.2 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
