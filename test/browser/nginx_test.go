@@ -30,7 +30,7 @@ func named(addr string) string { return "http://" + strings.Replace(addr, "127.0
 // startNginx runs the configuration of the manual in front of an API, with more locations, and returns its address.
 func startNginx(t *testing.T, api, locations string) string {
 	program, dir, addr := system.Tool(t, "nginx", "/usr/sbin/nginx"), t.TempDir(), freeAddr(t)
-	manual, err := os.ReadFile("../../docs/operations/http.md")
+	manual, err := os.ReadFile("../../docs/applications/http.md")
 	require.NoError(t, err)
 	site := regexp.MustCompile("(?s)```nginx\n(.*?)```").FindSubmatch(manual)
 	require.NotNil(t, site)

@@ -49,7 +49,7 @@ func TestErasureLeavesNoCopyInTheDataDirectory(t *testing.T) {
 		})
 		require.NoError(t, err, "%s\nprinted:\n%s", script, out)
 	}
-	scripts := blocks(documents(t)["docs/applications/erasure.md"], "sh")
+	scripts := blocks(documents(t)["docs/applications/retention.md"], "sh")
 	require.Len(t, scripts, 4)
 	for i := 0; i < len(scripts); i += 2 {
 		run(scripts[i])

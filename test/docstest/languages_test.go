@@ -16,7 +16,7 @@ var aboutPython = []string{
 	"migrating.md: Celery",
 	"outbox.md: Tasks and Django",
 	"sqs.md: Frameworks",
-	"testing.md: Python", "testing.md: Any language", // Go has its own section
+	"http.md: Test with a broker", // go.md has the section for Go
 }
 
 func TestGuidesShowGoWhereverTheyShowPython(t *testing.T) {

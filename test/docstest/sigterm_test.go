@@ -165,7 +165,7 @@ LOOP
 func TestGoProgramsOfTheGuidesStopAtSIGTERM(t *testing.T) {
 	t.Parallel()
 	pages := documents(t)
-	guide := blocks(pages["docs/applications/guides.md"], "go")
+	guide := blocks(pages["docs/applications/go.md"], "go")
 	runToEnd := func(t *testing.T, topic, program string) (s site, handled uint64) {
 		s = newSite(t)
 		s.fill(t, topic, "")

@@ -101,7 +101,7 @@ func TestDescribeClusterReportsAStoppedGatewayAsFenced(t *testing.T) {
 }
 
 func TestTheManualListsEveryMissingAPI(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/kafka.md")
+	page, err := os.ReadFile("../../../docs/applications/kafka.md")
 	require.NoError(t, err)
 	_, section, found := strings.Cut(string(page), "\n## Missing APIs\n")
 	require.True(t, found)

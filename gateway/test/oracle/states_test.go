@@ -159,7 +159,7 @@ type difference struct{ question, kafka, gateway string }
 
 // deliberateDifferences reads the manual's table of them.
 func deliberateDifferences(t *testing.T) (list []difference) {
-	for line := range strings.Lines(readFile(t, repository+"docs/reference/kafka.md")) {
+	for line := range strings.Lines(readFile(t, repository+"docs/applications/kafka.md")) {
 		cells := strings.Split(strings.Trim(line, "| \n"), " | ")
 		for _, d := range []dialect{explicit, implicit} {
 			if cells[0] != d.name {

@@ -52,7 +52,7 @@ millrace cluster issue prod --renew --name mq.example.com
 scp prod/nodes/mq1/tls.crt prod/nodes/mq1/millrace.conf mq1:/etc/millrace/
 ssh mq1 systemctl restart millrace
 cp prod/client/ca.crt .
-prints orders follow http/serve-other-machines
+prints orders curl --cacert ca.crt -H "Authorization: Bearer $(cat shop.token)" https://mq.example.com:7680/v1/topics
 
 # Replicas. Without balancing, orders/0 stays on mq1 to mq3.
 ssh mq1 'echo "cluster.balance = off" >> /etc/millrace/millrace.conf; millrace reload'
