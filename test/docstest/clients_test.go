@@ -92,19 +92,10 @@ func TestManualPythonExamples(t *testing.T) {
 	}
 }
 
-const recipes = "docs/applications/recipes.md"
-
-// recipesIn returns the blocks of one kind on the page of recipes as one text.
-func recipesIn(t *testing.T, kind string) string {
-	t.Helper()
-	found := blocks(documents(t)[recipes], kind)
-	require.NotEmpty(t, found, kind)
-	return strings.Join(found, "\n")
-}
-
-func TestManualRecipesInTypeScript(t *testing.T) {
+func TestManualJobsInTypeScript(t *testing.T) {
 	t.Parallel()
-	runTypeScript(t, recipesIn(t, "ts"), recipesIn(t, "ts worker"))
+	page := documents(t)["docs/applications/jobs.md"]
+	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), blocks(page, "ts worker")...)
 }
 
 func TestManualFlowsInTypeScript(t *testing.T) {

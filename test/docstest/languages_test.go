@@ -11,9 +11,8 @@ import (
 
 // aboutPython lists the guides, and the sections of other guides, whose subject exists only in Python.
 var aboutPython = []string{
-	"django.md", "tasks.md",
+	"tasks.md",
 	"flows.md: With tasks", "flows.md: With Django",
-	"migrating.md: Celery",
 	"outbox.md: Tasks and Django",
 	"sqs.md: Frameworks",
 	"http.md: Test with a broker", // go.md has the section for Go
