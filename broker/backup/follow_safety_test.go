@@ -558,7 +558,7 @@ func TestFollowerWaitsForTheHoldsOfKilledBackups(t *testing.T) {
 }
 
 func TestReferenceListsExactlyTheMetrics(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/backup.md")
+	page, err := os.ReadFile("../../docs/operations/backup.md")
 	require.NoError(t, err)
 	reply := httptest.NewRecorder()
 	new(followMetrics).ServeHTTP(reply, nil)

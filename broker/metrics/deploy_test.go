@@ -108,9 +108,9 @@ func gatewayFamily(name string) (*Family, error) {
 	return &Family{Name: name, Labels: strings.Split(string(row[1]), ", ")}, nil
 }
 
-// isBackupSeries reports whether the reference of backups lists a series. A test of that command checks the list.
+// isBackupSeries reports whether the page on backups lists a series. A test of that command checks the list.
 func isBackupSeries(name string) bool {
-	page, err := os.ReadFile("../../docs/reference/backup.md")
+	page, err := os.ReadFile("../../docs/operations/backup.md")
 	return err == nil && strings.Contains(string(page), "| `"+name+"` |")
 }
 

@@ -1,4 +1,4 @@
-// Package runbooks runs the runbooks of docs/operations/runbooks.md against real brokers under load.
+// Package runbooks runs the runbooks of docs/operations/cluster.md against real brokers under load.
 package runbooks
 
 import (
@@ -78,9 +78,10 @@ var scenarios = map[string]scenario{
 // TestRunbooks founds its clusters with the program in TEST_UPGRADE_FROM, if that is set, and then runs only Upgrade.
 func TestRunbooks(t *testing.T) {
 	system.Tool(t, "curl")
-	page, err := os.ReadFile("../../docs/operations/runbooks.md")
+	page, err := os.ReadFile("../../docs/operations/cluster.md")
 	require.NoError(t, err)
-	runbooks := strings.Split(string(page), "\n## ")[1:]
+	_, section, _ := strings.Cut(string(page), "\n## Runbooks\n")
+	runbooks := strings.Split(section, "\n### ")[1:]
 	require.Len(t, runbooks, len(scenarios))
 
 	program, older := system.Binary(t), os.Getenv("TEST_UPGRADE_FROM")

@@ -32,7 +32,7 @@ const (
 	poll           = 20 * time.Millisecond
 )
 
-// upgradeOneNodeAtATime follows the runbook in docs/operations/runbooks.md on a cluster of the binary old, under load and with
+// upgradeOneNodeAtATime follows the runbook in docs/operations/cluster.md on a cluster of the binary old, under load and with
 // a backlog. After each step the upgraded node and an old one each lead everything in turn.
 func upgradeOneNodeAtATime(t *testing.T, old string) {
 	nodes := startCluster(t, old, t.TempDir())

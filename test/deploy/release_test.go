@@ -168,7 +168,7 @@ func TestReleaseImage(t *testing.T) {
 		serve(t, container(process.Args, "MILLRACE_LISTEN_INSECURE=on"), "*:7654", "*:7655")
 	})
 	t.Run("docker run as documented", func(t *testing.T) {
-		line := regexp.MustCompile(`(?m)^docker run -d(.*\\\n)*.*`).FindString(read(t, "../../docs/operations/install.md"))
+		line := regexp.MustCompile(`(?m)^docker run -d(.*\\\n)*.*`).FindString(read(t, "../../docs/operations/production.md"))
 		var env, published []string
 		for _, m := range regexp.MustCompile(` -e (\S+)`).FindAllStringSubmatch(line, -1) {
 			env = append(env, m[1])

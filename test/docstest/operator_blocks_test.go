@@ -16,18 +16,17 @@ var notRun = map[string]string{
 	"backup/use-s3":      "needs an S3 service, which the machines of TestManual lack",
 	"deployment/compose": "needs a Docker engine",
 	"deployment/gateways-in-the-nodes-of-compose": "needs a Docker engine; TestComposeRunsAGatewayInEachNode uses its certificate and files",
-	"install/container":                           "needs a Docker engine; TestReleaseImage starts the image with its variables",
+	"production/container":                        "needs a Docker engine; TestReleaseImage starts the image with its variables",
 	"deployment/turn-on-tls-between-running-pods": "needs Kubernetes, and TestKubernetes installs its pods with TLS",
 	"deployment/grow-a-volume":                    "needs a Kubernetes whose volumes can grow",
-	"install/with-go":                             "needs the published repository",
 	"security/commands-on-a-node 2":               "needs a Docker engine",
 	"security/commands-on-a-node 3":               "needs Kubernetes",
 }
 
-// runWhole names the file whose test runs every block of a page.
+// runWhole names the file whose test runs every block of a chapter, by the chapter's heading.
 var runWhole = map[string]string{
-	"move-from-kafka.md": "gateway/test/oracle/move_test.go",
-	"schema-registry.md": "gateway/test/oracle/registry_test.go",
+	"Move from Kafka":       "gateway/test/oracle/move_test.go",
+	"Use a schema registry": "gateway/test/oracle/registry_test.go",
 }
 
 // sources joins the files that match a pattern.
@@ -52,17 +51,26 @@ func runByScenarios(t *testing.T) map[string]bool {
 	return run
 }
 
+// chapterOf returns the last second-level heading before a block.
+func chapterOf(page string, b Block) string {
+	before, _, _ := strings.Cut(page, b.Script)
+	chapters := strings.Split(before, "\n## ")
+	heading, _, _ := strings.Cut(chapters[len(chapters)-1], "\n")
+	return heading
+}
+
 // otherTest returns the test outside TestManual that runs a block, if there is one.
 func otherTest(t *testing.T, b Block) string {
 	page := sources(t, "docs/operations/"+b.Page)
+	chapter := chapterOf(page, b)
 	onKubernetes := sources(t, "test/deploy/kubernetes*_test.go")
 	switch {
 	case strings.Contains(page, "```sh\n"+b.Script+"```"):
 		return "TestEveryCommandOfTheDocumentsWorks"
 	case !strings.Contains(page, "```bash\n"+b.Script+"```"): // the others read only those
 		return ""
-	case runWhole[b.Page] != "" && strings.Contains(sources(t, runWhole[b.Page]), "docs/operations/"+b.Page):
-		return runWhole[b.Page]
+	case runWhole[chapter] != "" && strings.Contains(sources(t, runWhole[chapter]), fmt.Sprintf("%s\", %q", b.Page, chapter)):
+		return runWhole[chapter]
 	case strings.Contains(onKubernetes, fmt.Sprintf("%q, %q", b.Page, b.Heading)):
 		return "TestKubernetes"
 	}

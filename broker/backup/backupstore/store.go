@@ -1,8 +1,3 @@
-// Package backupstore keeps the history of a set of files in a directory or a bucket, for continuous backups.
-// docs/reference/backup-store.md describes the format.
-//
-// A chain is a sequence of records, each of which changes some files. The first starts from nothing. A record after
-// which the files are consistent is a point. Objects are never changed, and only whole chains are deleted.
 package backupstore
 
 import (

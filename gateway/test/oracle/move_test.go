@@ -26,7 +26,7 @@ func testMove(t *testing.T, kafka endpoint) {
 	c := startCluster(t)
 	asAdmin := c.login(t, "admin", adminPassword)
 	shop := openShop(t, kafka)
-	p := openPage(t, "docs/operations/move-from-kafka.md", c.adminEnv)
+	p := openPage(t, "docs/operations/gateway.md", "Move from Kafka", c.adminEnv)
 	for _, log := range []string{"mirror.log", "back.log"} {
 		logOnFailure(t, log, func() string { return p.file(log) })
 	}
@@ -35,7 +35,7 @@ func testMove(t *testing.T, kafka endpoint) {
 	p.set("CA", c.ca)
 	p.set("CONNECT", system.FreeAddrs(t, loopback, 1)[0])
 
-	p.follow("Prepare")
+	p.follow("Prepare the move")
 	allowShop(t, kafka)
 	p.run("echo the-password-of-shop > shop.password")
 	p.follow("Users and ACLs")

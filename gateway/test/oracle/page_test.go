@@ -28,7 +28,7 @@ var kafkaScripts = map[string]struct{ profile, class string }{
 	"kafka-get-offsets.sh":     {"kafka", "org.apache.kafka.tools.GetOffsetShell"},
 }
 
-// page runs the bash blocks of a document in one shell, in their order.
+// page runs the bash blocks of a document's chapter in one shell, in their order.
 type page struct {
 	t      *testing.T
 	dir    string
@@ -39,9 +39,13 @@ type page struct {
 
 type block struct{ heading, script string }
 
-func readBlocks(t *testing.T, document string) (blocks []block) {
+// readBlocks returns the blocks in the subsections of a document's chapter.
+func readBlocks(t *testing.T, document, title string) (blocks []block) {
+	_, rest, found := strings.Cut(readFile(t, repository+document), "\n## "+title+"\n")
+	require.True(t, found, "%s has no heading %q", document, title)
+	chapter, _, _ := strings.Cut(rest, "\n## ")
 	fenced := regexp.MustCompile("(?s)```bash\n(.*?)```")
-	for section := range strings.SplitSeq(readFile(t, repository+document), "\n## ") {
+	for section := range strings.SplitSeq(chapter, "\n### ") {
 		heading, _, _ := strings.Cut(section, "\n")
 		for _, match := range fenced.FindAllStringSubmatch(section, -1) {
 			blocks = append(blocks, block{heading, match[1]})
@@ -63,8 +67,8 @@ func commands(t *testing.T) string {
 	return dir
 }
 
-func openPage(t *testing.T, document string, env []string) *page {
-	p := &page{t: t, dir: t.TempDir(), blocks: readBlocks(t, document)}
+func openPage(t *testing.T, document, title string, env []string) *page {
+	p := &page{t: t, dir: t.TempDir(), blocks: readBlocks(t, document, title)}
 	cmd := exec.Command(system.Tool(t, "bash"), "-euo", "pipefail")
 	cmd.Dir = p.dir
 	cmd.Env = append([]string{"PATH=" + commands(t) + ":" + os.Getenv("PATH")}, env...)

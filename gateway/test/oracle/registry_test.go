@@ -27,14 +27,14 @@ func TestSchemaRegistry(t *testing.T) {
 	require.NoError(t, err)
 
 	c := startCluster(t)
-	p := openPage(t, "docs/operations/schema-registry.md", c.adminEnv)
+	p := openPage(t, "docs/operations/gateway.md", "Use a schema registry", c.adminEnv)
 	logOnFailure(t, "the registry", func() string { return p.file("registry.log") })
 	p.run("export JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1") // for a quick start
 	p.set("GATEWAY", c.gateway)
 	p.set("CA", c.ca)
 	p.set("APICURIO", tools+"/.apicurio")
 	p.set("PORT", port)
-	p.follow("Prepare")
+	p.follow("Prepare the registry")
 	startRegistry := p.take()
 	require.Empty(t, p.blocks, "the test does not run these blocks")
 	p.run(startRegistry)

@@ -2,7 +2,7 @@
 
 scp millrace.deb mq1:millrace_1_amd64.deb
 ssh mq1 '
-	follow install/debian-package
+	follow production/debian-package
 	millrace topics create orders --partitions 2
 	seq 96 | millrace produce orders --partition 1
 	publish_without_end() {

@@ -8,7 +8,7 @@ millrace produce invoices --key k saved
 follow cluster/backup-and-restore
 millrace topics rm invoices --yes
 millrace produce invoices --key k recent
-follow runbooks/restore-a-deleted-topic
+follow cluster/restore-a-deleted-topic
 test "$(millrace consume invoices --from start | xargs)" = "saved recent"
 
 STORE=/mnt/backup
@@ -16,7 +16,7 @@ start line backup/back-up-continuously 1
 await millrace backups verify $STORE
 BEFORE=$(date -u +%FT%T.%NZ)
 millrace queues purge invoices billing --yes
-follow runbooks/undo-a-purge
+follow cluster/undo-a-purge
 test "$(millrace consume invoices.before --queue billing -n 1 --format %v)" = saved
 stop
 
@@ -30,7 +30,7 @@ follow production/start-the-nodes
 set -a; . prod/client/client.env; set +a
 cp -a $STORE $MACHINES/mq1/mnt
 ssh mq1 chown -R millrace: $STORE
-follow runbooks/start-on-a-second-site
-follow runbooks/start-on-a-second-site.2
+follow cluster/start-on-a-second-site
+follow cluster/start-on-a-second-site.2
 test "$(millrace consume orders --from start)" = hello
 curl -fsS --cacert prod/client/ca.crt -H "Authorization: Bearer $(cat shop.token)" https://mq2:7680/v1/topics

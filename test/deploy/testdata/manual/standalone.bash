@@ -7,13 +7,13 @@ ssh mq1 '
 	tar -c -C $MACHINES/bin millrace millrace-gateway | gzip -1 > millrace_1_linux_amd64.tar.gz
 	sha256sum *.tar.gz > SHA256SUMS
 	PATH=/usr/local/bin:$PATH
-	start follow install/archive
+	start follow production/archive
 	await /usr/local/bin/millrace produce hello world
 	stop
 	rm -r data *.tar.gz'
 
 ssh mq1 '
-	follow install/debian-package
+	follow production/debian-package
 	await prints broker kcat -L -b 127.0.0.1:9092
 	millrace topics create orders --partitions 2 segment_bytes=64KiB
 	millrace produce orders hello

@@ -17,15 +17,15 @@ millrace produce orders again --user shop2 --password-file shop2.password
 follow security/grant-rights
 
 # Definitions
-line apply/definitions-in-a-file 1
+line deployment/definitions-in-a-file 1
 printf '[topic emails]\n' >> shop.conf
-line apply/definitions-in-a-file 2
-exits 8 line apply/definitions-in-a-file 4
-line apply/definitions-in-a-file 3
-line apply/definitions-in-a-file 4
+line deployment/definitions-in-a-file 2
+exits 8 line deployment/definitions-in-a-file 4
+line deployment/definitions-in-a-file 3
+line deployment/definitions-in-a-file 4
 (
 	unset "${!MILLRACE_@}"
-	start line apply/definitions-in-a-file 5
+	start line deployment/definitions-in-a-file 5
 	await millrace topics show emails
 	stop
 )
@@ -33,7 +33,7 @@ line apply/definitions-in-a-file 4
 # Queues and groups
 # This stand-in keeps the token that the Secret would get.
 kubectl() { (umask 077; echo "${5#--from-literal=token=}" > keda.token); }
-follow autoscaling/with-keda
+follow deployment/with-keda
 prints '"demand"' curl -fsS --cacert prod/client/ca.crt -H "Authorization: Bearer $(cat keda.token)" \
 	https://mq1:7680/v1/topics/emails/queues/mailer
 millrace produce emails welcome
