@@ -22,7 +22,7 @@ var (
 	queueFiles = regexp.MustCompile(`^(` + strings.Join([]string{
 		`broker/(cluster_node_)?(subscription|filter|own_events)`,
 		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
-		`cmd/millrace/(consume/queue|dlq|jobs|queues/|rewind|verb/matchflag)`,
+		`cmd/millrace/(consume/queue|queues/(dead|job|queue)|verb/matchflag)`,
 		`api/(deadletter/|httpapi/filters)`,
 		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
 		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/(backfill|delayed_job)|settingrules/(queue|filter|start|revision))`,

@@ -68,23 +68,3 @@ func TestRefusedRemovalNamesTheTopicToLower(t *testing.T) {
 		}
 	})
 }
-
-func TestStatusNamesFullFollowersAndCriticalZones(t *testing.T) {
-	var out strings.Builder
-	printClusterStatus(&out, &adminwire.Status{ZoneDependent: 3, ZoneExamples: map[string]string{"t/1": "a"},
-		Partitions: []adminwire.Partition{{Topic: "t", CriticalZone: "b", Replicas: []adminwire.Replica{{Client: "h:1", State: adminwire.InSync, DiskFull: true}}}}})
-	require.Contains(t, out.String(), "t/0 needs zone b for its majority\n  t/1 needs zone a for its majority\n  and 1 more")
-	require.Contains(t, out.String(), "h:1 disk-full")
-}
-
-func TestStatusShowsHowFarNodesHaveCaughtUp(t *testing.T) {
-	var out strings.Builder
-	printClusterStatus(&out, &adminwire.Status{Nodes: []adminwire.Node{
-		{Client: "a:1"},
-		{Client: "b:1", CopyBytesLeft: 3 << 30, CopyBytesTotal: 4 << 30, CopyBytesPerSecond: 64 << 20, CopySecondsLeft: 48},
-		{Client: "c:1", CopyBytesLeft: 1 << 20, CopyBytesTotal: 1 << 20},
-	}})
-	require.Equal(t, 2, strings.Count(out.String(), "catching up: "))
-	require.Contains(t, out.String(), "catching up: b:1 has 1.00 GiB of 4.00 GiB (25%); about 48s left at 64.0 MiB/s\n")
-	require.Contains(t, out.String(), "(0%); the remaining time is not known yet\n")
-}

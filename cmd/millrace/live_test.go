@@ -21,6 +21,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/repair"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/operate"
+	"github.com/millrace-mq/millrace/cmd/millrace/produce"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
@@ -79,7 +81,7 @@ func TestProduceSendsArgumentsFilesAndHeaders(t *testing.T) {
 		out := must(t, b, "", "produce", "t", "a", "", "--file", file, "-k", "key", "-H", "x:1", "-H", "y: z:w", "--durable", "written", "-o", "json")
 		lines := strings.Split(strings.TrimSpace(out), "\n")
 		require.Len(t, lines, 3)
-		var sent sentFacts
+		var sent produce.SentFacts
 		require.NoError(t, json.Unmarshal([]byte(lines[2]), &sent))
 		require.Equal(t, uint64(2), *sent.Offset)
 		require.Equal(t, 10, sent.Bytes)
@@ -109,7 +111,7 @@ func TestProduceReadsLines(t *testing.T) {
 		require.Equal(t, "2\n0\n2\n2\n", must(t, b, "", "consume", "t", "-f", `%K\n`))
 
 		out := must(t, b, "x\ny\n", "produce", "t", "-", "--count", "500", "-q", "-o", "json")
-		var facts streamFacts
+		var facts produce.StreamFacts
 		require.NoError(t, json.Unmarshal([]byte(out), &facts))
 		require.Equal(t, int64(1000), facts.Records)
 		require.Equal(t, int64(1000), facts.Bytes)
@@ -376,7 +378,7 @@ func TestRemovingATopicAsksForItsName(t *testing.T) {
 func TestHealthDetectsAnUnreachableBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		var facts healthFacts
+		var facts operate.HealthFacts
 		require.NoError(t, json.Unmarshal([]byte(must(t, b, "", "health", "-o", "json")), &facts))
 		require.True(t, facts.OK)
 		require.Equal(t, b.Addr(), facts.Addr)

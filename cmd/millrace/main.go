@@ -1,5 +1,5 @@
-// Command millrace is the broker, its command line and its benchmarks. commands.go lists the subcommands; each is
-// implemented in a file here or in a subpackage.
+// Command millrace is the broker, its command line and its benchmarks. commands.go lists the subcommands, which
+// the subpackages implement.
 package main
 
 import (

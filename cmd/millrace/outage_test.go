@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/produce"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clienttest"
@@ -179,7 +180,7 @@ func TestProduceReportsWhereItStopped(t *testing.T) {
 		require.Equal(t, 2, strings.Count(got.stdout, "\n"))
 
 		got = talk(b, "ok\n"+big+big+"\n", "produce", "t", "-", "-o", "json")
-		var facts streamFacts
+		var facts produce.StreamFacts
 		require.NoError(t, json.Unmarshal([]byte(got.stdout), &facts))
 		require.Equal(t, map[string]int64{"TOO_LARGE": 1}, facts.Errors)
 		require.Contains(t, got.stderr, `"code":"TOO_LARGE","exit":1`)

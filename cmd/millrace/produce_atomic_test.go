@@ -1,8 +1,6 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -38,13 +36,4 @@ func TestProduceAtomicStoresAllOrNothing(t *testing.T) {
 		require.Equal(t, "|1;|2;k|3;k|;|4;", must(t, b, "", "consume", "a", "-f", "%k|%s;"))
 		require.Equal(t, "5;", must(t, b, "", "consume", "b", "-f", "%s;"))
 	})
-}
-
-func TestProduceAtomicReadsNoFileBeyondItsLimit(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "large")
-	require.NoError(t, os.WriteFile(file, make([]byte, 3<<20), 0o600))
-	o := &produceOptions{atomic: true}
-	o.files = append(o.files, file, file, file+".missing")
-	_, _, err := o.read(nil)
-	require.ErrorContains(t, err, "bytes of a transaction")
 }

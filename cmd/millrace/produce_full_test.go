@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/produce"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -67,27 +67,39 @@ func TestProduceWaitsWhileAFullTopicMakesProgress(t *testing.T) {
 	}
 }
 
+// linesIn lists the lines of inclusive ranges.
+func linesIn(ranges [][2]int64) (lines []int64) {
+	for _, r := range ranges {
+		for line := r[0]; line <= r[1]; line++ {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
 func TestStoppedProduceNamesTheStoredLines(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "topics", "create", "t", "-p", "2", "--max-backlog", "200")
 		must(t, b, numberedLines(100, 1), "produce", "t", "--atomic", "--partition", "0")
 		var input string
-		var want lineOutcomes
+		var stored, notStored []int64
 		for line := int64(1); line <= 20; line++ {
 			input += fmt.Sprintf("%d:v\n", line)
 			if protocol.KeyHashMurmur2.Partition(fmt.Append(nil, line), 2) == 1 {
-				want.Stored.add(line, line)
+				stored = append(stored, line)
 			} else {
-				want.NotStored.add(line, line)
+				notStored = append(notStored, line)
 			}
 		}
-		require.Greater(t, len(want.Stored), 1)
+		require.Greater(t, len(stored), 1)
 		got := talk(b, input, "produce", "t", "--split-key", ":", "-o", "json")
 		require.Equal(t, cli.ExitTimeout, got.code, "nothing consumes the topic: %s", got.stderr)
-		var facts lineOutcomes
-		require.NoError(t, json.Unmarshal([]byte(got.stdout), &facts))
-		require.Equal(t, want, facts)
+		facts := decodeJSON[produce.StreamFacts](t, got.stdout)
+		require.Equal(t, stored, linesIn(facts.Stored))
+		require.Equal(t, notStored, linesIn(facts.NotStored))
+		require.Empty(t, facts.Unknown)
+		require.Zero(t, facts.UnsentFrom)
 
 		got = talk(b, `{"value":"a"}`+"\n"+`{"value":"b"}`+"\nbad\n", "produce", "u", "--input", "json", "-q")
 		require.Contains(t, got.stderr, "stored: lines 1-2\nnot sent: lines from 3 on\n")
@@ -125,16 +137,4 @@ func TestProduceEndsSoonAfterItsFirstTimeout(t *testing.T) {
 			require.LessOrEqual(t, time.Since(began), 11*time.Second)
 		}
 	})
-}
-
-func TestLineOutcomes(t *testing.T) {
-	f := lineFailures{}
-	f.add(3, 2, protocol.TooLarge)
-	f.add(4, 1, &client.DeliveryError{Sent: true})
-	f.add(4, 1, &client.DeliveryError{})
-	f.add(6, 1, &client.DeliveryError{})
-	o := f.outcomes(8, 2, true)
-	require.Equal(t, "stored: lines 1-2,5,7-8\nstored fewer than --count times: lines 6\nunknown, may be stored: lines 4\nnot stored: lines 3\n", o.text("lines"))
-	o = f.outcomes(8, 2, false)
-	require.Equal(t, "stored: none\nunknown, may be stored: lines 1-2,4-8\nnot stored: lines 3\n", o.text("lines"))
 }

@@ -65,7 +65,7 @@ func decodeJSON[T any](t *testing.T, text string) (v T) {
 func agreedProblems(t *testing.T, b *brokertest.Broker) []string {
 	t.Helper()
 	got := talk(b, "", "health", "-o", "json")
-	facts := decodeJSON[healthFacts](t, got.stdout)
+	facts := decodeJSON[operate.HealthFacts](t, got.stdout)
 	well := len(facts.Problems) == 0
 	require.Equal(t, well, facts.OK)
 	require.Equal(t, well, got.code == cli.ExitOK)

@@ -1,5 +1,5 @@
-// Package operate implements the operator's commands: top, stat and check for monitoring; connections, drain,
-// configuration and log; transactions; contexts; and the bundle for a bug report.
+// Package operate implements the operator's commands: health, top, stat and check for monitoring; connections,
+// drain, configuration and log; transactions; contexts; and the bundle for a bug report.
 package operate
 
 import (

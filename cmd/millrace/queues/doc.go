@@ -1,2 +1,3 @@
-// Package queues implements the commands for queues, for their waiting, delayed and dead jobs, and for traces.
+// Package queues implements the commands for queues, for their waiting, delayed and dead jobs, for recurring schedules,
+// and for traces and searches.
 package queues

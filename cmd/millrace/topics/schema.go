@@ -1,4 +1,4 @@
-package main
+package topics
 
 import (
 	"bytes"
@@ -30,7 +30,8 @@ const (
 	maxSchemaFile = 4 << 20
 )
 
-var schemaSetCommand = cli.Command{
+// SchemaSet is the command schema set.
+var SchemaSet = cli.Command{
 	Name:    "schema set",
 	Args:    "TOPIC FILE",
 	MinArgs: 2, MaxArgs: 2,
@@ -159,7 +160,8 @@ func printSchemaCheck(w io.Writer, check *raw.SchemaCheck) {
 	}
 }
 
-var schemaCheckCommand = cli.Command{
+// SchemaCheck is the command schema check.
+var SchemaCheck = cli.Command{
 	Name:    "schema check",
 	Args:    "TOPIC [FILE]",
 	MinArgs: 1, MaxArgs: 2,
@@ -228,7 +230,8 @@ func schemaCheckFactsOf(topic string, check *raw.SchemaCheck) schemaCheckFacts {
 	return facts
 }
 
-var schemaShowCommand = cli.Command{
+// SchemaShow is the command schema show.
+var SchemaShow = cli.Command{
 	Name:    "schema show",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
@@ -290,7 +293,8 @@ func schemaFactsOf(s *client.Schema) schemaFacts {
 		Violations: s.Violations, Schema: s.Document}
 }
 
-var schemaLsCommand = cli.Command{
+// SchemaLs is the command schema ls.
+var SchemaLs = cli.Command{
 	Name:     "schema ls",
 	Summary:  "List the topics that have a schema",
 	Prepare:  oneSchema,
@@ -313,7 +317,8 @@ var schemaLsCommand = cli.Command{
 	},
 }
 
-var schemaRmCommand = cli.Command{
+// SchemaRm is the command schema rm.
+var SchemaRm = cli.Command{
 	Name:    "schema rm",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,

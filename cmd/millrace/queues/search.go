@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"context"
@@ -11,12 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var searchCommand = cli.Command{
+// SearchCommand is the command search.
+var SearchCommand = cli.Command{
 	Name:    "search",
 	Args:    "KEY",
 	MinArgs: 1, MaxArgs: 1,
@@ -85,7 +85,7 @@ func searchKey(ctx context.Context, c *cli.Call, cl *client.Client, depth uint64
 				for _, q := range m.Queues {
 					states = append(states, q.State+" in "+q.Queue)
 				}
-				out.Add(jobs.Name(t.Name, n, m.Offset, m.Ticket), queues.TimeText(m.At), strings.Join(states, ", "))
+				out.Add(jobs.Name(t.Name, n, m.Offset, m.Ticket), TimeText(m.At), strings.Join(states, ", "))
 				found = true
 			}
 			if more {

@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"cmp"
@@ -18,8 +18,8 @@ import (
 
 // This file has the command queues rewind.
 
-// rewindCommand is queues rewind.
-var rewindCommand = cli.Command{
+// Rewind is the command subs rewind.
+var Rewind = cli.Command{
 	Name:    "subs rewind",
 	Args:    "TOPIC QUEUE --to POSITION | --withdraw",
 	MinArgs: 2, MaxArgs: 2,

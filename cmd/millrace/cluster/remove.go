@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"cmp"
@@ -15,7 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-var clusterRemoveCommand = cli.Command{
+// Remove is the command cluster remove.
+var Remove = cli.Command{
 	Name:    "cluster remove",
 	Args:    "NODE",
 	MinArgs: 1, MaxArgs: 1,

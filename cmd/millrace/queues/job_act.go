@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"context"
@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -22,14 +21,15 @@ const (
 		`millrace consume emails --queue mailer --exec 'exit 1' -n 1 --idle 1s -q > failed 2>&1 || true`
 )
 
+// The commands jobs retry, jobs dead-letter and jobs purge.
 var (
-	jobsRetryCommand = jobsCommand("retry", protocol.OpMessageRetry, "Retry messages of a queue now",
+	JobsRetry = jobsCommand("retry", protocol.OpMessageRetry, "Retry messages of a queue now",
 		"Ends the retry delay of each message. Its count of attempts stays.", failingJob,
 		"millrace jobs retry mailer emails/0@0 # do not wait for the backoff")
-	jobsDeadLetterCommand = jobsCommand("dead-letter", protocol.OpMessageDead, "Move messages of a queue to the dead letters",
+	JobsDeadLetter = jobsCommand("dead-letter", protocol.OpMessageDead, "Move messages of a queue to the dead letters",
 		"Each ready or retrying message gets a dead letter with the reason rejected, the user and its last error.", twoJobs,
 		"millrace jobs dead-letter mailer emails/0@0 emails/0@1 # dlq redrive brings them back")
-	jobsPurgeCommand = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
+	JobsPurge = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
 		"Each ready or retrying message counts as purged and gets no dead letter. It stays in the topic and in other queues. "+
 			"Asks for the queue's name on standard input, unless --yes is given.", twoJobs,
 		"millrace jobs purge mailer emails/0@1 --yes # queues purge discards all of them")
@@ -68,7 +68,7 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 				return verb.WithClient(ctx, &named, func(cl *client.Client) error {
 					if *id != "" {
 						var at protocol.Address
-						if at, queue, err = queues.LocateJob(ctx, cl, topic, queue, *id); err != nil {
+						if at, queue, err = LocateJob(ctx, cl, topic, queue, *id); err != nil {
 							return err
 						}
 						topic, addresses = at.Topic, []protocol.Address{at}

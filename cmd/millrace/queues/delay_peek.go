@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"context"
@@ -11,14 +11,14 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-var delayPeekCommand = cli.Command{
+// DelayPeek is the command delay peek.
+var DelayPeek = cli.Command{
 	Name:    "delay peek",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
@@ -64,9 +64,9 @@ func peekDelayed(ctx context.Context, c *cli.Call, cl *client.Client, most int64
 	for d, err := range jobs.ByDue(ctx, cl, topic, partitions, jobs.DuePosition{}) {
 		ticket, r := protocol.Ticket{Topic: topic, Partition: d.Partition, Index: d.Index}.String(), d.Record()
 		if err == nil && c.Output == cli.OutputJSON {
-			_, err = fmt.Fprintf(c.Stdout, `{"ticket":%q,"due":%q,"truncated":%t,%s}`+"\n", ticket, queues.TimeText(d.Due), d.Truncated, recordjson.AppendContent(nil, &r))
+			_, err = fmt.Fprintf(c.Stdout, `{"ticket":%q,"due":%q,"truncated":%t,%s}`+"\n", ticket, TimeText(d.Due), d.Truncated, recordjson.AppendContent(nil, &r))
 		} else if err == nil {
-			out.Add(ticket, queues.TimeText(d.Due), cell(r.Key), cell(r.Value))
+			out.Add(ticket, TimeText(d.Due), cell(r.Key), cell(r.Value))
 		}
 		// If most was 0, it becomes negative here, and never ends the loop.
 		if most--; err != nil || most == 0 {

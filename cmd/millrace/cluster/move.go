@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"context"
@@ -28,7 +28,8 @@ const (
 	slowestPoll = 2 * time.Second
 )
 
-var clusterMoveCommand = cli.Command{
+// Move is the command cluster move.
+var Move = cli.Command{
 	Name:    "cluster move",
 	Args:    "TOPIC/PARTITION",
 	MinArgs: 1, MaxArgs: 1,

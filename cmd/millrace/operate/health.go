@@ -1,4 +1,4 @@
-package main
+package operate
 
 import (
 	"context"
@@ -16,7 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-var healthCommand = cli.Command{
+// Health is the command health.
+var Health = cli.Command{
 	Name:    "health",
 	Summary: "Check a broker's health",
 	Help: "# Status and exit codes\n" +
@@ -33,12 +34,12 @@ var healthCommand = cli.Command{
 		"millrace health -o json # with all counters",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		ready := fs.Bool("ready", false, "exit with 0 if this node serves clients, even if it reports problems")
-		return func(ctx context.Context, c *cli.Call) error { return health(ctx, c, *ready) }
+		return func(ctx context.Context, c *cli.Call) error { return checkHealth(ctx, c, *ready) }
 	},
 }
 
-// healthFacts is the output of health.
-type healthFacts struct {
+// HealthFacts is the output of health.
+type HealthFacts struct {
 	OK      bool    `json:"ok"`
 	Ready   bool    `json:"ready"`
 	Status  string  `json:"status"` // as in /healthz
@@ -55,11 +56,11 @@ type healthFacts struct {
 	Stats map[string]uint64 `json:"stats"`
 }
 
-// health asks the broker for its state, prints it, and fails unless the broker is healthy. With readySuffices
+// checkHealth asks the broker for its state, prints it, and fails unless the broker is healthy. With readySuffices
 // (--ready), it is enough that the node serves clients. Any failure to get the state has the exit code for an
 // unreachable broker, except an invalid address and an interrupt.
-func health(ctx context.Context, c *cli.Call, readySuffices bool) error {
-	facts := healthFacts{Addr: c.Addr, Stats: map[string]uint64{}, Problems: []string{}}
+func checkHealth(ctx context.Context, c *cli.Call, readySuffices bool) error {
+	facts := HealthFacts{Addr: c.Addr, Stats: map[string]uint64{}, Problems: []string{}}
 	cl, err := verb.Open(ctx, c)
 	if err == nil {
 		err = errors.Join(askHealth(ctx, cl, &facts), cl.Close())
@@ -78,7 +79,7 @@ func health(ctx context.Context, c *cli.Call, readySuffices bool) error {
 }
 
 // askHealth fills in facts from the broker's greeting, a ping, its counters and its list of problems.
-func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error {
+func askHealth(ctx context.Context, cl *client.Client, facts *HealthFacts) error {
 	hello, err := cl.Broker(ctx)
 	if err != nil {
 		return err
@@ -120,7 +121,7 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 
 // print prints the text form of health: the state, then any problems and notices, then the facts that apply to this
 // broker.
-func (f healthFacts) print(w io.Writer) {
+func (f HealthFacts) print(w io.Writer) {
 	table := cli.NewTextTable()
 	line := func(name, value string) { table.Add([]string{name, cli.Printable(value)}) }
 	state := "ok"

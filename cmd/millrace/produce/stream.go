@@ -1,4 +1,4 @@
-package main
+package produce
 
 import (
 	"bytes"
@@ -52,8 +52,8 @@ type stream struct {
 	duplicates  int64 // guarded by mu: acknowledged messages whose ID was known
 }
 
-// streamFacts is the result of a stream.
-type streamFacts struct {
+// StreamFacts is the result of a stream.
+type StreamFacts struct {
 	Records int64            `json:"records"` // acknowledged
 	Failed  int64            `json:"failed"`
 	Bytes   int64            `json:"bytes"` // of acknowledged values
@@ -109,7 +109,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failu
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	facts := streamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates}
+	facts := StreamFacts{Records: s.acked, Failed: s.failed, Bytes: s.bytes, Seconds: s.c.Now().Sub(began).Seconds(), Errors: s.errors, Duplicates: s.duplicates}
 	if facts.Seconds > 0 {
 		facts.Rate = float64(s.acked) / facts.Seconds
 	}
@@ -203,7 +203,7 @@ func (s *stream) stopped(at int64, lines bool, err error) error {
 
 // report prints the totals of the stream. JSON and CSV go to stdout, while the text form is a notice on stderr. CSV
 // omits the optional fields, so that its columns do not vary.
-func (s *stream) report(facts streamFacts) error {
+func (s *stream) report(facts StreamFacts) error {
 	switch s.c.Output {
 	case cli.OutputCSV: // one row, with the columns it always had
 		facts.Errors, facts.Duplicates, facts.lineOutcomes = nil, 0, lineOutcomes{}

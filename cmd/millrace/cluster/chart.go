@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"context"
@@ -22,7 +22,8 @@ const (
 	varzTimeout = 10 * time.Second
 )
 
-var clusterAwaitCommand = cli.Command{
+// Await is the command cluster await.
+var Await = cli.Command{
 	Name:    "cluster await",
 	Summary: "Wait up to 10 minutes until a node accepts the connection and the login",
 	Hidden:  true,
@@ -48,7 +49,8 @@ func awaitCluster(ctx context.Context, c *cli.Call) error {
 	}
 }
 
-var clusterCheckMembersCommand = cli.Command{
+// CheckMembers is the command cluster check-members.
+var CheckMembers = cli.Command{
 	Name:    "cluster check-members",
 	Args:    "HTTP_ADDRESS...",
 	MinArgs: 1, MaxArgs: -1,

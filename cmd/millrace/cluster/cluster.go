@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"cmp"
@@ -27,7 +27,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-var clusterInitCommand = cli.Command{
+// Init is the command cluster init.
+var Init = cli.Command{
 	Name:    "cluster init",
 	Offline: true,
 	Summary: "Make a data directory the first node of a cluster",
@@ -80,7 +81,8 @@ const prepareCluster = `unset MILLRACE_USER MILLRACE_PASSWORD_FILE; millrace dev
 until [ -e nodes.json ]; do kill -0 $dev; sleep 0.02; done
 node=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"' -f4); export MILLRACE_ADDR=$node; millrace topics create orders`
 
-var clusterStatusCommand = cli.Command{
+// Status is the command cluster status.
+var Status = cli.Command{
 	Name:    "cluster status",
 	Args:    "[TOPIC]",
 	MaxArgs: 1,
@@ -268,7 +270,8 @@ func printReplicaProblems(w io.Writer, s *adminwire.Status) {
 	}
 }
 
-var clusterTransferCommand = cli.Command{
+// Transfer is the command cluster transfer.
+var Transfer = cli.Command{
 	Name:    "cluster transfer",
 	Args:    "TOPIC/PARTITION",
 	MinArgs: 1, MaxArgs: 1,

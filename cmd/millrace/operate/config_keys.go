@@ -1,4 +1,4 @@
-package main
+package operate
 
 import (
 	"context"
@@ -12,7 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/serve"
 )
 
-var configShowCommand = cli.Command{
+// ConfigShow is the command config show.
+var ConfigShow = cli.Command{
 	Name:    "config show",
 	Offline: true,
 	Summary: "Print the configuration that a broker would start with",
@@ -52,7 +53,8 @@ func showConfig(c *cli.Call, cfg *config.Config, origin bool) error {
 	return out.Flush()
 }
 
-var configExplainCommand = cli.Command{
+// ConfigExplain is the command config explain.
+var ConfigExplain = cli.Command{
 	Name:    "config explain",
 	Offline: true,
 	Args:    "KEY",
@@ -101,7 +103,8 @@ func keyNames() []string {
 	return names
 }
 
-var configInitCommand = cli.Command{
+// ConfigInit is the command config init.
+var ConfigInit = cli.Command{
 	Name:     "config init",
 	Offline:  true,
 	Summary:  "Print a commented configuration file with all defaults",

@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"cmp"
@@ -16,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,7 +25,8 @@ import (
 // oneSchedule sets up the examples of cron.
 const oneSchedule = "millrace topics create reports; millrace cron set reports nightly @daily -q"
 
-var cronSetCommand = cli.Command{
+// CronSet is the command cron set.
+var CronSet = cli.Command{
 	Name:    "cron set",
 	Args:    "TOPIC NAME WHEN [VALUE]",
 	MinArgs: 3, MaxArgs: -1, EmptyArgs: true,
@@ -45,9 +45,9 @@ var cronSetCommand = cli.Command{
 	Examples: "millrace cron set reports weekly '0 9 * * MON' '{\"kind\":\"sales\"}' --zone Europe/Berlin # Mondays at 09:00 in Berlin\n" +
 		"millrace cron set reports refresh '@every 10m' --missed skip # an empty message every ten minutes",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var key textFlag
-		var headers headersFlag
-		var lane laneFlag
+		var key verb.Text
+		var headers verb.Headers
+		var lane verb.Lane
 		var declared revisionFlag
 		fs.Var(&declared, "revision", "revision `N` of this definition, from 1; nothing changes if the schedule has a higher one")
 		zone := zoneFlag(fs)
@@ -68,8 +68,8 @@ var cronSetCommand = cli.Command{
 			}
 			s := client.Cron{Topic: c.Args[0], Name: c.Args[1], Expression: c.Args[2], Zone: *zone, Missed: client.CronMissed(policy),
 				Value: []byte(strings.Join(c.Args[3:], "")), Headers: headers, Lane: client.Lane(lane), Revision: uint64(declared)}
-			if key.given {
-				s.Key = []byte(key.text)
+			if key.Given {
+				s.Key = []byte(key.Value)
 			}
 			if _, err := cronstate.Parse(s.Expression, s.Zone); err != nil {
 				return cli.Usagef("cron set: %s", protocol.AsError(err).Text())
@@ -96,7 +96,8 @@ func zoneFlag(fs *flag.FlagSet) *string {
 	return fs.String("zone", "", "time `ZONE` of the cron fields, such as America/New_York; the default is UTC")
 }
 
-var cronLsCommand = cli.Command{
+// CronLs is the command cron ls.
+var CronLs = cli.Command{
 	Name:    "cron ls",
 	Args:    "[TOPIC]",
 	MinArgs: 0, MaxArgs: 1,
@@ -155,7 +156,8 @@ func listCrons(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	return errors.Join(append(failed, out.Flush())...)
 }
 
-var cronShowCommand = cli.Command{
+// CronShow is the command cron show.
+var CronShow = cli.Command{
 	Name:    "cron show",
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
@@ -192,7 +194,8 @@ func timesFlag(fs *flag.FlagSet) (times *int64) {
 	return times
 }
 
-var cronNextCommand = cli.Command{
+// CronNext is the command cron next.
+var CronNext = cli.Command{
 	Name:    "cron next",
 	Args:    "WHEN",
 	MinArgs: 1, MaxArgs: 1,
@@ -213,7 +216,7 @@ var cronNextCommand = cli.Command{
 			}
 			after := c.Now()
 			if *afterText != "" {
-				if after, err = queues.ParseMoment(*afterText, after); err != nil {
+				if after, err = ParseMoment(*afterText, after); err != nil {
 					return cli.Usagef("cron next: --after: %w", err)
 				}
 			}
@@ -227,7 +230,8 @@ var cronNextCommand = cli.Command{
 	},
 }
 
-var cronRunCommand = cli.Command{
+// CronRun is the command cron run.
+var CronRun = cli.Command{
 	Name:    "cron run",
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
@@ -259,10 +263,11 @@ type cronRunFacts struct {
 	Offset    uint64 `json:"offset"`
 }
 
+// The commands cron pause and cron resume.
 var (
-	cronPauseCommand = pauseCommand("pause", "Pause a recurring schedule", "Occurrences during the pause never fire.",
+	CronPause = pauseCommand("pause", "Pause a recurring schedule", "Occurrences during the pause never fire.",
 		"nothing is published until it is resumed", (*client.Client).PauseCron)
-	cronResumeCommand = pauseCommand("resume", "Resume a recurring schedule", "It continues with its next occurrence.",
+	CronResume = pauseCommand("resume", "Resume a recurring schedule", "It continues with its next occurrence.",
 		"without catching up", (*client.Client).ResumeCron)
 )
 
@@ -291,7 +296,8 @@ func pauseCommand(name, summary, help, comment string, change func(*client.Clien
 	}
 }
 
-var cronRmCommand = cli.Command{
+// CronRm is the command cron rm.
+var CronRm = cli.Command{
 	Name:    "cron rm",
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,

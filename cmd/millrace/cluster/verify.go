@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"context"
@@ -17,7 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-var clusterVerifyCommand = cli.Command{
+// Verify is the command cluster verify.
+var Verify = cli.Command{
 	Name:    "cluster verify",
 	Args:    "[TOPIC]",
 	MaxArgs: 1,

@@ -1,4 +1,4 @@
-package main
+package produce
 
 import (
 	"bytes"
@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/recordjson"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -21,11 +20,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/logqueue"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-var produceCommand = cli.Command{
+// Command is the command produce.
+var Command = cli.Command{
 	Name:    "produce",
 	Args:    "TOPIC [MESSAGE ... | -]",
 	MinArgs: 1, MaxArgs: -1, EmptyArgs: true,
@@ -125,20 +124,20 @@ var produceCommand = cli.Command{
 
 // produceOptions are the flags of produce.
 type produceOptions struct {
-	key       textFlag
-	id        textFlag
+	key       verb.Text
+	id        verb.Text
 	tombstone bool
 	splitKey  string
 	input     *string
 	raw       bool
-	headers   headersFlag
+	headers   verb.Headers
 	files     cli.List
 	partition verb.Partition
 	level     levelFlag
 	count     int64
 	delay     time.Duration
 	at        string
-	lane      laneFlag
+	lane      verb.Lane
 	laneGiven bool
 	ttl       time.Duration
 
@@ -160,40 +159,6 @@ func (o *produceOptions) json() bool { return *o.input == "json" }
 // scheduled reports whether messages may be delayed.
 func (o *produceOptions) scheduled() bool { return o.delay != 0 || o.at != "" }
 
-// textFlag is a string flag that distinguishes unset from empty.
-type textFlag struct {
-	text  string
-	given bool
-}
-
-// Set keeps the text.
-func (t *textFlag) Set(text string) error {
-	t.text, t.given = text, true
-	return nil
-}
-
-// String returns the text.
-func (t *textFlag) String() string { return t.text }
-
-// headersFlag collects NAME:VALUE and NAME=VALUE.
-type headersFlag []client.Header
-
-// Set adds a header.
-func (h *headersFlag) Set(text string) error {
-	name, value, err := manage.ParseHeader(text)
-	if err != nil {
-		return err
-	}
-	if err := flow.CheckHeader(name, []byte(value)); err != nil {
-		return err
-	}
-	*h = append(*h, client.Header{Name: name, Value: []byte(value)})
-	return nil
-}
-
-// String is empty: there is no default.
-func (h *headersFlag) String() string { return "" }
-
 // levelFlag is a durability level.
 type levelFlag protocol.Level
 
@@ -211,22 +176,6 @@ func (l *levelFlag) Set(text string) error {
 // String names the level.
 func (l *levelFlag) String() string { return protocol.Level(*l).String() }
 
-// laneFlag is a priority.
-type laneFlag client.Lane
-
-// Set parses the name of a lane.
-func (l *laneFlag) Set(text string) error {
-	lane, err := recordjson.ParseLane(text)
-	if err != nil {
-		return err
-	}
-	*l = laneFlag(lane)
-	return nil
-}
-
-// String names the lane.
-func (l *laneFlag) String() string { return client.Lane(*l).String() }
-
 // produce checks the flags, and sends the messages in one of three ways: as one transaction with --atomic, as a
 // pipelined stream for lines of input or --count, or else one at a time with a line of output for each.
 func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
@@ -235,7 +184,7 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 	switch {
 	case o.tombstone && (len(messages) > 0 || len(o.files) > 0 || o.splitKey != ""):
 		return cli.Usagef("produce: --tombstone has no value: it cannot be used with MESSAGE, -, --file or --split-key")
-	case o.tombstone && !o.key.given:
+	case o.tombstone && !o.key.Given:
 		return cli.Usagef("produce: --tombstone needs the --key that it removes")
 	case o.tombstone:
 	case len(messages) == 1 && messages[0] == "-" && len(o.files) > 0 && !o.json():
@@ -248,13 +197,13 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 		}
 		lines = true
 	}
-	if o.splitKey != "" && (!lines || o.key.given) {
+	if o.splitKey != "" && (!lines || o.key.Given) {
 		return cli.Usagef("produce: --split-key is for lines of standard input, and cannot be used with --key")
 	}
 	if err := o.prepareInput(lines); err != nil {
 		return err
 	}
-	if err := recordjson.CheckID(o.id.text); o.id.given && err != nil {
+	if err := recordjson.CheckID(o.id.Value); o.id.Given && err != nil {
 		return cli.Usagef("produce: --id: %w", err)
 	}
 	if o.count == 0 {
@@ -311,13 +260,13 @@ func produce(ctx context.Context, c *cli.Call, o *produceOptions) error {
 // \t stands for a tab. lines says that the messages come from standard input.
 func (o *produceOptions) prepareInput(lines bool) error {
 	switch {
-	case o.atomic && o.id.given:
+	case o.atomic && o.id.Given:
 		return cli.Usagef("produce: --atomic cannot be used with --id")
 	case o.lineTopics && (!o.atomic || !o.json()):
 		return cli.Usagef("produce: --line-topics needs --atomic and --input json")
 	case o.json() && (!lines || len(o.files) > 0):
 		return cli.Usagef("produce: --input json reads standard input (< FILE); it cannot be used with MESSAGE, --file or --tombstone")
-	case o.json() && (o.raw || o.key.given || o.splitKey != ""):
+	case o.json() && (o.raw || o.key.Given || o.splitKey != ""):
 		return cli.Usagef("produce: --input json cannot be used with --raw, --key or --split-key")
 	}
 	o.separator = []byte(strings.ReplaceAll(o.splitKey, `\t`, "\t"))
@@ -425,8 +374,8 @@ func (o *produceOptions) message(topic string, key, value []byte) client.Message
 	if o.delay != 0 {
 		m.DeliverAt = o.now().Add(o.delay)
 	}
-	if o.key.given {
-		m.Key = []byte(o.key.text)
+	if o.key.Given {
+		m.Key = []byte(o.key.Value)
 	}
 	if o.partition.Given {
 		m.Partition = client.Partition(o.partition.Number)
@@ -437,14 +386,14 @@ func (o *produceOptions) message(topic string, key, value []byte) client.Message
 // idOf returns the ID of message or line n, counted from 1, or "" without --id. If the command sends several messages,
 // each gets the ID "ID#n", since the broker stores only one message for each ID.
 func (o *produceOptions) idOf(n int64) string {
-	if o.id.given && o.several {
-		return recordjson.LineID(o.id.text, n)
+	if o.id.Given && o.several {
+		return recordjson.LineID(o.id.Value, n)
 	}
-	return o.id.text
+	return o.id.Value
 }
 
-// sentFacts describes one sent message. Unacknowledged and delayed messages have no offset.
-type sentFacts struct {
+// SentFacts describes one sent message. Unacknowledged and delayed messages have no offset.
+type SentFacts struct {
 	Topic     string   `json:"topic"`
 	Partition uint32   `json:"partition"`
 	Offset    *uint64  `json:"offset"`
@@ -458,8 +407,8 @@ type sentFacts struct {
 
 // describeSent returns the JSON facts and the text for an acknowledged message: its address or, if it is delayed, its
 // ticket and due time.
-func describeSent(ack client.Ack, m *client.Message, now time.Time) (facts sentFacts, location string) {
-	facts = sentFacts{Topic: ack.Topic, Partition: ack.Partition, Bytes: len(m.Value), Level: ack.Level.String()}
+func describeSent(ack client.Ack, m *client.Message, now time.Time) (facts SentFacts, location string) {
+	facts = SentFacts{Topic: ack.Topic, Partition: ack.Partition, Bytes: len(m.Value), Level: ack.Level.String()}
 	location = ack.String()
 	facts.Duplicate = ack.Duplicate && m.ID != "" // without an ID, a duplicate is only the client's own retry
 	switch waits := m.DeliverAt.After(now); {
@@ -501,7 +450,7 @@ func (e *eachSender) send(ctx context.Context, values [][]byte, names []string) 
 		if e.o.scheduled() {
 			columns = append(columns, "ticket", "due")
 		}
-		if e.o.id.given {
+		if e.o.id.Given {
 			columns = append(columns, "duplicate")
 		}
 		e.rows = e.c.Rows(columns...)
@@ -541,7 +490,7 @@ func (e *eachSender) print(ack client.Ack, m *client.Message, began time.Time) e
 		if e.o.scheduled() {
 			row = append(row, facts.Ticket, facts.Due)
 		}
-		if e.o.id.given {
+		if e.o.id.Given {
 			row = append(row, facts.Duplicate)
 		}
 		e.rows.Add(row...)

@@ -1,4 +1,4 @@
-package main
+package queues
 
 import (
 	"context"
@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -41,7 +40,7 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 }
 
 // filter builds the filter from the flags. --since is read as a duration if possible, and otherwise as a time.
-func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
+func (d *deadFlags) filter(c *cli.Call) (f DeadFilter, err error) {
 	f.Queue, f.Contains, f.Pattern, f.Cancelled = d.queue, d.contains, d.pattern, d.cancelled
 	f.Group = d.group
 	if d.queue != "" && d.group != "" {
@@ -60,14 +59,15 @@ func (d *deadFlags) filter(c *cli.Call) (f queues.DeadFilter, err error) {
 	if d.since != "" {
 		if ago, err := parse.Duration(strings.TrimPrefix(d.since, "-")); err == nil {
 			f.Since = c.Now().Add(-ago)
-		} else if f.Since, err = queues.ParseMoment(d.since, c.Now()); err != nil {
+		} else if f.Since, err = ParseMoment(d.since, c.Now()); err != nil {
 			return f, cli.Usagef("--since: %w", err)
 		}
 	}
 	return f, nil
 }
 
-var dlqLsCommand = cli.Command{
+// DLQLs is the command dlq ls.
+var DLQLs = cli.Command{
 	Name:    "dlq ls",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
@@ -96,15 +96,16 @@ var dlqLsCommand = cli.Command{
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				if *by != "none" {
-					return queues.GroupDead(ctx, c, cl, &f, *by)
+					return GroupDead(ctx, c, cl, &f, *by)
 				}
-				return queues.ListDead(ctx, c, cl, &f, most)
+				return ListDead(ctx, c, cl, &f, most)
 			})
 		}
 	},
 }
 
-var dlqShowCommand = cli.Command{
+// DLQShow is the command dlq show.
+var DLQShow = cli.Command{
 	Name:    "dlq show",
 	Args:    "ADDRESS",
 	MinArgs: 1, MaxArgs: 1,
@@ -125,19 +126,20 @@ var dlqShowCommand = cli.Command{
 			named.Args = []string{topic}
 			return verb.WithClient(ctx, &named, func(cl *client.Client) error {
 				if *id == "" {
-					return queues.ShowDead(ctx, &named, cl, addresses[0])
+					return ShowDead(ctx, &named, cl, addresses[0])
 				}
-				at, _, err := queues.LocateJob(ctx, cl, topic, *queue, *id)
+				at, _, err := LocateJob(ctx, cl, topic, *queue, *id)
 				if err != nil {
 					return err
 				}
-				return queues.ShowDead(ctx, &named, cl, at)
+				return ShowDead(ctx, &named, cl, at)
 			})
 		}
 	},
 }
 
-var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
+// DLQRedrive is the command dlq redrive.
+var DLQRedrive = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
 	deadHelp+"# What a redrive does\n"+
 		"Each letter returns to the queue or group that failed it, as a new message in its original partition. The topic's other "+
 		"queues, groups and readers do not get it. With --into, it is a new message for all that read that topic.\nThe header "+
@@ -149,7 +151,8 @@ var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters t
 		"millrace dlq redrive emails --queue mailer --limit 1 --yes # one letter of one queue\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)
 
-var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",
+// DLQDrop is the command dlq drop.
+var DLQDrop = moveDeadCommand("dlq drop", "Drop dead letters",
 	deadHelp+"Dropped letters are no longer listed or redriven. Their values stay in the log until retention removes them.",
 	"millrace dlq drop emails --limit 1 --yes # drop the first one that dlq ls lists", false)
 
@@ -173,7 +176,7 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 		Examples: examples,
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
 			d := registerDead(fs)
-			m := queues.DeadMove{Back: back}
+			m := DeadMove{Back: back}
 			rate, onlyFailed := new(string), new(bool)
 			if back {
 				fs.StringVar(rate, "rate", "", "at most `N` per second, such as 100 or 100/s; empty = no limit")
@@ -196,7 +199,7 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 				m.Ask = func(n int64) (bool, error) {
 					return agree.Ask(c, c.Args[0], fmt.Sprintf("This %s %s of %s.", does, cli.Plural(int(n), "dead letter"), c.Args[0]))
 				}
-				return verb.WithClient(ctx, c, func(cl *client.Client) error { return queues.MoveDead(ctx, c, cl, &m) })
+				return verb.WithClient(ctx, c, func(cl *client.Client) error { return MoveDead(ctx, c, cl, &m) })
 			}
 		},
 	}
@@ -214,7 +217,8 @@ func parseRate(text string) (float64, error) {
 	return v, nil
 }
 
-var dlqExportCommand = cli.Command{
+// DLQExport is the command dlq export.
+var DLQExport = cli.Command{
 	Name:    "dlq export",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
@@ -237,7 +241,7 @@ var dlqExportCommand = cli.Command{
 			if c.Output == cli.OutputCSV {
 				return cli.Usagef("dlq export: prints JSON only")
 			}
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return queues.ExportDead(ctx, c, cl, &f) })
+			return verb.WithClient(ctx, c, func(cl *client.Client) error { return ExportDead(ctx, c, cl, &f) })
 		}
 	},
 }

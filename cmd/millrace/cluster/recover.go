@@ -1,4 +1,4 @@
-package main
+package cluster
 
 import (
 	"context"
@@ -18,7 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-var clusterRecoverCommand = cli.Command{
+// Recover is the command cluster recover.
+var Recover = cli.Command{
 	Name:    "cluster recover",
 	Offline: true,
 	Summary: "Continue a cluster on one node after a majority is lost for good",
