@@ -45,9 +45,9 @@ func (c *compaction) classOf(s input) mergeClass {
 	return class
 }
 
-// merge joins runs of small adjacent segments after a compaction, so that the number of files does not grow for ever. A
-// merged segment stays within the log's segment size, maxMergedBytes and the free space. A run that is damaged or out
-// of order is skipped.
+// merge joins spans of small adjacent segments after a compaction, so that the number of files does not grow for ever.
+// A merged segment stays within the log's segment size, maxMergedBytes and the free space. A span that is damaged or
+// out of order is skipped.
 func (c *compaction) merge(ctx context.Context) error {
 	if err := c.selectSegments(); err != nil {
 		return err
@@ -58,8 +58,8 @@ func (c *compaction) merge(ctx context.Context) error {
 	}
 	// Merging frees nothing, so it leaves the reserve alone.
 	limit := min(c.log.segmentBytes.Load(), maxMergedBytes, space.aboveReserve)
-	for _, run := range c.mergeableRuns(limit) {
-		err := c.mergeRun(ctx, run)
+	for _, span := range c.mergeableSpans(limit) {
+		err := c.mergeSpan(ctx, span)
 		if errors.Is(err, errUnordered) { // a repair has left them so
 			continue
 		}
@@ -70,10 +70,10 @@ func (c *compaction) merge(ctx context.Context) error {
 	return nil
 }
 
-// mergeableRuns returns the runs of two or more adjacent segments that can each become one segment of at most limit
-// bytes. It goes from the oldest segment on, and makes each run as long as possible. A run never mixes messages that
+// mergeableSpans returns the spans of two or more adjacent segments that can each become one segment of at most limit
+// bytes. It goes from the oldest segment on, and makes each span as long as possible. A span never mixes messages that
 // are archived with messages that are not.
-func (c *compaction) mergeableRuns(limit int64) (runs [][]input) {
+func (c *compaction) mergeableSpans(limit int64) (spans [][]input) {
 	l := c.log
 	l.mu.Lock() // guards segment.archived
 	defer l.mu.Unlock()
@@ -88,11 +88,11 @@ func (c *compaction) mergeableRuns(limit int64) (runs [][]input) {
 			}
 		}
 		if n > 1 {
-			runs = append(runs, rest[:n])
+			spans = append(spans, rest[:n])
 		}
 		rest = rest[max(n, 1):]
 	}
-	return runs
+	return spans
 }
 
 // mayMerge reports whether s may be merged with its neighbors. It must end before the pin, which is the first index
@@ -145,24 +145,24 @@ func (l *Log) archivalOf(s *segment) archival {
 	return archivalNone
 }
 
-// continues reports whether next can be merged onto the end of run. The merged segment must fit the 32-bit columns of
+// continues reports whether next can be merged onto the end of span. The merged segment must fit the 32-bit columns of
 // an index, keep its times in order and stay within MergeSpan, and all of its parts must have the same mergeClass.
-func (c *compaction) continues(run []input, next input) bool {
-	if len(run) == 0 {
+func (c *compaction) continues(span []input, next input) bool {
+	if len(span) == 0 {
 		return true
 	}
-	first, last := run[0], run[len(run)-1]
+	first, last := span[0], span[len(span)-1]
 	fitsIndex := next.end.Offset-first.base <= math.MaxUint32 && next.end.Index-first.firstIndex <= math.MaxUint32
 	timeAscends := next.end.firstTS >= last.end.lastTS
 	withinSpan := c.o.MergeSpan <= 0 || time.Duration(next.end.lastTS-first.end.firstTS) <= c.o.MergeSpan
 	return fitsIndex && timeAscends && withinSpan && c.classOf(next) == c.classOf(first)
 }
 
-// mergeRun replaces adjacent segments with one that has all their frames.
-func (c *compaction) mergeRun(ctx context.Context, run []input) error {
-	first, last := run[0], run[len(run)-1]
+// mergeSpan replaces adjacent segments with one that has all their frames.
+func (c *compaction) mergeSpan(ctx context.Context, span []input) error {
+	first, last := span[0], span[len(span)-1]
 	end := sealedEnd{End: last.end.End, firstTS: first.end.firstTS, lastTS: last.end.lastTS}
-	out, err := c.create(first.start(), end, run...)
+	out, err := c.create(first.start(), end, span...)
 	if err != nil {
 		return err
 	}
@@ -175,7 +175,7 @@ func (c *compaction) mergeRun(ctx context.Context, run []input) error {
 		return true, out.add(f)
 	}
 	var old []*segment
-	for _, s := range run {
+	for _, s := range span {
 		old = append(old, s.segment)
 		if err == nil {
 			err = c.walk(ctx, s, add)
@@ -191,6 +191,6 @@ func (c *compaction) mergeRun(ctx context.Context, run []input) error {
 	if err := c.view.replace(old, []*segment{out.seg}, false); err != nil {
 		return err
 	}
-	c.report.Merged += len(run) - 1
+	c.report.Merged += len(span) - 1
 	return nil
 }

@@ -303,7 +303,7 @@ func (r *testReplica) mergeRange(first, last uint64) {
 	c := compaction{log: r.log, o: CompactOptions{Pin: last + 1, Progress: func(_, _ int64) {}}}
 	require.NoError(r.t, c.selectSegments())
 	run := slices.DeleteFunc(slices.Clone(c.list), func(s input) bool { return s.firstIndex < first })
-	require.NoError(r.t, c.mergeRun(r.t.Context(), run))
+	require.NoError(r.t, c.mergeSpan(r.t.Context(), run))
 }
 
 func (r *testReplica) mirror(leader *testReplica) {

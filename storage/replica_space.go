@@ -16,60 +16,60 @@ import (
 // A follower normally copies the leader's smaller segments before it frees its own. On a full disk they do not fit. It then
 // divides its own segments, and gives each piece the leader's frames of that range.
 
-// shrinkTo replaces this log's segments with a run of the leader's that has fewer frames. If the disk has no room for a
-// copy of the run beside them, it first shrinks its own segments in place.
-func (r *Replica) shrinkTo(ctx context.Context, ask func([]byte) ([]byte, error), run leaderRun, files *listing, commit uint64) error {
-	release, err := r.log.store.takeTurn(ctx, run.version().Size)
+// shrinkTo replaces this log's segments with a span of the leader's that has fewer frames. If the disk has no room for
+// a copy of the span beside them, it first shrinks its own segments in place.
+func (r *Replica) shrinkTo(ctx context.Context, ask func([]byte) ([]byte, error), span segmentSpan, files *listing, commit uint64) error {
+	release, err := r.log.store.takeTurn(ctx, span.version().Size)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if err := r.removeHead(ctx, run, files, commit); err != nil {
+	if err := r.removeHead(ctx, span, files, commit); err != nil {
 		return err
 	}
-	if ours := run.counterpart(r.log.view()); len(ours) == 0 || !isOtherVersion(run, ours) {
+	if ours := span.counterpart(r.log.view()); len(ours) == 0 || !isOtherVersion(span, ours) {
 		return nil
 	}
-	fits, err := r.fits(run)
+	fits, err := r.fits(span)
 	if err == nil && !fits {
-		err = r.shrinkInPlace(ctx, ask, run, files.Clean)
+		err = r.shrinkInPlace(ctx, ask, span, files.Clean)
 		if err == nil {
-			fits, err = r.fits(run)
+			fits, err = r.fits(span)
 		}
 	}
 	// If the leader's files still do not fit, the shrunken pieces stay until there is room for them.
 	if err != nil || !fits {
 		return err
 	}
-	return r.adopt(ask, run, files.Clean)
+	return r.adopt(ask, span, files.Clean)
 }
 
-// removeHead handles a run that begins inside a segment of this log, because the leader has removed the messages before
-// it. It divides that segment and removes the first part. Copying the run would drop those messages too, but would not
-// archive them, and needs room beside them.
-func (r *Replica) removeHead(ctx context.Context, run leaderRun, files *listing, commit uint64) error {
-	c := r.rewriteOf(run)
-	if startsLater := len(c.list) > 0 && run[0].Base > c.list[0].base; !startsLater {
+// removeHead handles a span that begins inside a segment of this log, because the leader has removed the messages
+// before it. It divides that segment and removes the first part. Copying the span would drop those messages too, but
+// would not archive them, and needs room beside them.
+func (r *Replica) removeHead(ctx context.Context, span segmentSpan, files *listing, commit uint64) error {
+	c := r.rewriteOf(span)
+	if startsLater := len(c.list) > 0 && span[0].Base > c.list[0].base; !startsLater {
 		return nil
 	}
-	fits, err := r.fits(run)
-	// With enough room and no archive, copying the run is sufficient.
+	fits, err := r.fits(span)
+	// With enough room and no archive, copying the span is sufficient.
 	if err != nil || fits && !r.log.opts.Load().Archive {
 		return err
 	}
 	if err := r.removeParts(); err != nil {
 		return err
 	}
-	if _, err := c.divideBefore(ctx, c.list[0], run[0].Base); err != nil && !isCorrupt(err) {
+	if _, err := c.divideBefore(ctx, c.list[0], span[0].Base); err != nil && !isCorrupt(err) {
 		return err
 	}
 	return r.mirrorRemovals(files, commit)
 }
 
-// fits reports whether the disk has room for a copy of a run.
-func (r *Replica) fits(run leaderRun) (bool, error) {
+// fits reports whether the disk has room for a copy of a span.
+func (r *Replica) fits(span segmentSpan) (bool, error) {
 	space, err := r.log.store.spaceForRewrite()
-	return r.bytesToFetch(run) <= space.room, err
+	return r.bytesToFetch(span) <= space.room, err
 }
 
 // bytesToFetch returns the size of some segments, without what an earlier attempt has copied.
@@ -96,20 +96,20 @@ func (r *Replica) checkRoomForSnapshot(segments []segmentEntry) error {
 }
 
 // explainFailedShrink turns a lack of space into ErrNoRoomForBoth if only a rebuild can help: the disk is too full to
-// shrink even in place, but would not be full with the leader's runs instead of this log's. Shrinking in place needs
+// shrink even in place, but would not be full with the leader's spans instead of this log's. Shrinking in place needs
 // some room, because each piece of a division costs a few blocks until it has been rewritten.
-func (r *Replica) explainFailedShrink(cause error, runs []leaderRun) error {
+func (r *Replica) explainFailedShrink(cause error, spans []segmentSpan) error {
 	store := r.log.store
 	space, err := store.spaceForRewrite()
 	if err != nil || !errors.Is(cause, ErrNoSpace) || space.aboveReserve > 0 {
 		return cause
 	}
 	freed := int64(0)
-	for _, run := range runs {
-		for _, s := range r.rewriteOf(run).list {
+	for _, span := range spans {
+		for _, s := range r.rewriteOf(span).list {
 			freed += s.end.size
 		}
-		freed -= run.version().Size
+		freed -= span.version().Size
 	}
 	if freed <= store.publishReserve()-space.free {
 		return cause
@@ -117,29 +117,29 @@ func (r *Replica) explainFailedShrink(cause error, runs []leaderRun) error {
 	return fmt.Errorf("%w: %w", ErrNoRoomForBoth, cause)
 }
 
-// shrinkInPlace makes this follower's segments as small as a run of the leader's, on a disk that has no room for a copy
-// of the run. It rewrites its own segments one piece at a time with the leader's frames, so that each step frees space
-// for the next. It does nothing if deleting the incomplete copies already makes room for the run.
-func (r *Replica) shrinkInPlace(ctx context.Context, ask func([]byte) ([]byte, error), run leaderRun, clean uint64) error {
-	c := r.rewriteOf(run)
-	if !slices.ContainsFunc(c.list, func(s input) bool { return s.mirrors != run.version() }) { // an earlier call has done it
+// shrinkInPlace makes this follower's segments as small as a span of the leader's, on a disk that has no room for a
+// copy of the span. It rewrites its own segments one piece at a time with the leader's frames, so that each step frees
+// space for the next. It does nothing if deleting the incomplete copies already makes room for the span.
+func (r *Replica) shrinkInPlace(ctx context.Context, ask func([]byte) ([]byte, error), span segmentSpan, clean uint64) error {
+	c := r.rewriteOf(span)
+	if !slices.ContainsFunc(c.list, func(s input) bool { return s.mirrors != span.version() }) { // an earlier call has done it
 		return nil
 	}
 	if err := r.removeParts(); err != nil {
 		return err
 	}
-	if fits, err := r.fits(run); fits || err != nil {
+	if fits, err := r.fits(span); fits || err != nil {
 		return err
 	}
 
-	source := &leaderFrames{ask: ask, run: run}
+	source := &leaderFrames{ask: ask, span: span}
 	defer source.window.Release()
 	for _, s := range c.list {
 		if err := c.rewriteLike(ctx, source, s); err != nil {
 			return err
 		}
 	}
-	return r.log.noteAdopted(run, clean)
+	return r.log.noteAdopted(span, clean)
 }
 
 // removeParts removes the incomplete copies of segments, which take the space that is needed.
@@ -153,16 +153,16 @@ func (r *Replica) removeParts() error {
 	return ignoreMissing(err)
 }
 
-// rewriteOf prepares a rewrite of this log's segments that overlap a run of the leader's. If the run still has all
+// rewriteOf prepares a rewrite of this log's segments that overlap a span of the leader's. If the span still has all
 // messages, the rewrite counts as a pruning, so that the old versions are not archived.
-func (r *Replica) rewriteOf(run leaderRun) *compaction {
+func (r *Replica) rewriteOf(span segmentSpan) *compaction {
 	l := r.log
-	c := &compaction{log: l, o: CompactOptions{Prune: !run.removed().Messages}}
+	c := &compaction{log: l, o: CompactOptions{Prune: !span.removed().Messages}}
 	c.o.setDefaults(l.store.opts.Now)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.view = l.view()
-	c.list = inputsOf(run.counterpart(c.view))
+	c.list = inputsOf(span.counterpart(c.view))
 	return c
 }
 
@@ -175,7 +175,7 @@ func (c *compaction) rewriteLike(ctx context.Context, source *leaderFrames, s in
 		return err
 	}
 	if c.archives(s) { // that frees nothing
-		return space.tooSmallFor(s.segment, source.run.version().Size)
+		return space.tooSmallFor(s.segment, source.span.version().Size)
 	}
 	pieces := []input{s}
 	if s.end.size > space.room {
@@ -191,7 +191,7 @@ func (c *compaction) rewriteLike(ctx context.Context, source *leaderFrames, s in
 		if err := c.complete(out, source.copyTo(out)); err != nil {
 			return err
 		}
-		source.run.describe(out.seg)
+		source.span.describe(out.seg)
 		if err := c.view.replace([]*segment{piece.segment}, []*segment{out.seg}, false); err != nil {
 			return err
 		}
@@ -199,17 +199,17 @@ func (c *compaction) rewriteLike(ctx context.Context, source *leaderFrames, s in
 	return nil
 }
 
-// describe sets the compaction state of s, a new segment that holds some of the run's frames, from the leader's
+// describe sets the compaction state of s, a new segment that holds some of the span's frames, from the leader's
 // segments that overlap it. If this replica leads later, it then compacts s as the former leader would have. s counts
 // as clean only if all of those segments do.
-func (run leaderRun) describe(s *segment) {
+func (span segmentSpan) describe(s *segment) {
 	end := s.sealed.Load()
 	// mirrors records which version of the leader's files s was rewritten to match.
-	s.mirrors, s.removals = run.version(), s.removals+1
+	s.mirrors, s.removals = span.version(), s.removals+1
 	s.removed, s.tombstones, s.cleanSince = Removed{}, 0, 0
 	isDirty := false
-	for i := range run {
-		e := &run[i]
+	for i := range span {
+		e := &span[i]
 		if e.EndIndex < s.firstIndex || e.FirstIndex > end.Index {
 			continue
 		}
@@ -224,10 +224,10 @@ func (run leaderRun) describe(s *segment) {
 	}
 }
 
-// leaderFrames reads the verified frames of a run from the leader, in order.
+// leaderFrames reads the verified frames of a span from the leader, in order.
 type leaderFrames struct {
-	ask func([]byte) ([]byte, error)
-	run leaderRun
+	ask  func([]byte) ([]byte, error)
+	span segmentSpan
 
 	at     int   // the segment that is being read
 	pos    int64 // of its next frame
@@ -238,7 +238,7 @@ type leaderFrames struct {
 // ReadAt reads from the leader's segment that is being copied, with as many requests as it takes to fill p.
 func (f *leaderFrames) ReadAt(p []byte, pos int64) (n int, err error) {
 	for n < len(p) {
-		chunk, err := f.ask(fileRequest(requestSegment, f.run[f.at].ID, pos+int64(n)))
+		chunk, err := f.ask(fileRequest(requestSegment, f.span[f.at].ID, pos+int64(n)))
 		if err != nil {
 			return n, err
 		}
@@ -252,14 +252,14 @@ func (f *leaderFrames) ReadAt(p []byte, pos int64) (n int, err error) {
 
 // peek returns the next frame, or nil after the last.
 func (f *leaderFrames) peek() (protocol.Frame, error) {
-	for f.at < len(f.run) && f.pos == f.run[f.at].Size {
+	for f.at < len(f.span) && f.pos == f.span[f.at].Size {
 		f.at, f.pos = f.at+1, 0
 	}
-	if f.at == len(f.run) {
+	if f.at == len(f.span) {
 		return nil, nil
 	}
 	if f.pos == 0 {
-		f.window.Reset(f, f.run[f.at].Size)
+		f.window.Reset(f, f.span[f.at].Size)
 	}
 	frame, why, err := f.window.FrameAt(f.pos)
 	return frame, errors.Join(why, err)
