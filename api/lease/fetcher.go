@@ -33,7 +33,7 @@ func (q *queueState) update(change func()) {
 	q.mu.Lock()
 	change()
 	out := q.cache.out
-	q.cache.out = outbox{}
+	q.cache.out = pendingSends{}
 	q.mu.Unlock()
 	out.send()
 }

@@ -30,7 +30,7 @@ const (
 // Its methods run inside queueState.update, unless they call that themselves.
 type statusCache struct {
 	queue *queueState
-	out   outbox
+	out   pendingSends
 
 	entries []cacheEntry  // by partition
 	inbox   *native.Inbox // nil while the cache is closed
@@ -57,10 +57,10 @@ type cacheEntry struct {
 	askAgain bool      // the answer to that request may be outdated
 }
 
-// outbox collects what a cache has to send, because nothing may be sent under its lock.
-type outbox struct{ ask, decline, end []*native.Subscription }
+// pendingSends collects what a cache has to send, because nothing may be sent under its lock.
+type pendingSends struct{ ask, decline, end []*native.Subscription }
 
-func (o outbox) send() {
+func (o pendingSends) send() {
 	for _, sub := range o.decline {
 		sub.Request(0, protocol.CreditCancel)
 	}
@@ -230,7 +230,7 @@ func (c *statusCache) handleDelivery(d *native.Delivery) {
 	}
 	if len(c.out.ask)+len(c.out.decline)+len(c.out.end) > 0 {
 		go c.out.send()
-		c.out = outbox{}
+		c.out = pendingSends{}
 	}
 }
 

@@ -39,7 +39,7 @@ func (p jobHost) PositionOf(id string) (idstate.Position, bool) {
 func (p jobHost) Relaying(serial uint64) bool {
 	st := p.lockState()
 	defer st.Unlock()
-	return st.transactions.Outbox.Pending(serial)
+	return st.transactions.RelayQueue.Pending(serial)
 }
 
 func (p jobHost) Arrival(serial uint64) <-chan struct{} {

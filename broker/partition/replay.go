@@ -109,7 +109,7 @@ func (st *state) finishReplay() {
 		}
 		q.startLeftOutSearch()
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
-		q.flows.Batches.Resume(st.transactions.Outbox.Pending)
+		q.flows.Batches.Resume(st.transactions.RelayQueue.Pending)
 		q.meter.Restart(q.counts(), st.now)
 		q.limiter.Empty(st.now)
 		q.machine.DelayKeys(st.now)

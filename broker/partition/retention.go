@@ -186,7 +186,7 @@ func (st *state) CatchUp(generation uint32, stop uint64) (complete bool) {
 
 func (st *state) MayHaveFlows() bool            { return st.transactions.Used() }
 func (st *state) NewestGeneration() uint32      { return st.newest }
-func (st *state) PendingSerials() []uint64      { return st.transactions.Outbox.Serials() }
+func (st *state) PendingSerials() []uint64      { return st.transactions.RelayQueue.Serials() }
 func (st *state) LastTrim() protocol.TrimRecord { return st.trim }
 
 // AppendTrim appends a TRIM record, which says where the log starts from now on, so that a restart or a new leader

@@ -8,8 +8,8 @@ import (
 )
 
 // This file answers publishes and SETTLEs in order, once they are durable. A run is the batch of messages in one
-// publish. A handle is a partition that the connection has opened, and the outbox holds the frames that it has yet to
-// send.
+// publish. A handle is a partition that the connection has opened, and the send buffer holds the frames that it has yet
+// to send.
 
 // ackKind is the kind of frame that an ack answers.
 type ackKind uint8
@@ -36,9 +36,9 @@ type ack struct {
 }
 
 // ackQueue is a handle's FIFO of acks that wait for durability. Acks are sent in the order of their runs and SETTLEs,
-// so a ready ack waits for earlier ones. It is guarded by outbox.mu.
+// so a ready ack waits for earlier ones. It is guarded by sendBuffer.mu.
 //
-// Bounds: an empty queue holds no chunks. The outbox charges chunks to the memory budget.
+// Bounds: an empty queue holds no chunks. The send buffer charges chunks to the memory budget.
 type ackQueue struct {
 	one         ack // the first ack, if inline is set; a flush over many partitions has one ack per handle and needs no chunks
 	inline      bool
@@ -48,7 +48,7 @@ type ackQueue struct {
 	waiting     bool // sendDue is running, is about to run, or has parked the handle
 	legacy      bool // encode HermitMQ's 9-byte acks instead of frames
 
-	prev, next *handle // links in the outbox's list of handles that wait for durability
+	prev, next *handle // links in the send buffer's list of handles that wait for durability
 }
 
 // ackChunk is one block of an ackQueue's linked list.
@@ -59,9 +59,9 @@ type ackChunk struct {
 
 const ackChunkSize = int64(unsafe.Sizeof(ackChunk{})) // bytes
 
-// add sends a in order. If no earlier ack waits and a need not wait for durability, it goes straight to the outbox.
-// Otherwise it joins the queue, which grows by one chunk at a time.
-func (q *ackQueue) add(o *outbox, d *handle, a ack) {
+// add sends a in order. If no earlier ack waits and a need not wait for durability, it goes straight to the send
+// buffer. Otherwise it joins the queue, which grows by one chunk at a time.
+func (q *ackQueue) add(o *sendBuffer, d *handle, a ack) {
 	if q.n == 0 && a.target == 0 {
 		q.encode(o, d.id, a)
 		return
@@ -97,7 +97,7 @@ func (q *ackQueue) peek() *ack {
 }
 
 // pop removes and returns the first ack, and recycles its chunk if that is now empty.
-func (q *ackQueue) pop(o *outbox, s *Server) ack {
+func (q *ackQueue) pop(o *sendBuffer, s *Server) ack {
 	a := *q.peek()
 	*q.peek() = ack{}
 	q.n--
@@ -121,15 +121,15 @@ func (q *ackQueue) pop(o *outbox, s *Server) ack {
 
 // dropChunks is called when n chunks of queued acks are freed. It returns their memory to the server's buffer budget,
 // to which ackQueue.add has charged them. mu is held.
-func (o *outbox) dropChunks(s *Server, n int) {
+func (o *sendBuffer) dropChunks(s *Server, n int) {
 	n = min(n, o.chunks) // o.chunks is 0 after conn.cleanUp
 	o.chunks -= n
 	s.buffers.Charge(-int64(n) * ackChunkSize)
 }
 
-// encode appends a to the frames that the outbox will send, in the form that the client expects: a HermitMQ ack, the
-// response to a SETTLE, or an ACK frame for the handle id.
-func (q *ackQueue) encode(o *outbox, id uint32, a ack) {
+// encode appends a to the frames that the send buffer will send, in the form that the client expects: a HermitMQ ack,
+// the response to a SETTLE, or an ACK frame for the handle id.
+func (q *ackQueue) encode(o *sendBuffer, id uint32, a ack) {
 	switch {
 	case q.legacy:
 		o.putLegacyAck(a)
@@ -152,7 +152,7 @@ func (q *ackQueue) startWaiting() bool {
 
 // putAck appends an ACK frame to pending; mu is held. A refusal has the error as its payload, and carries the run's
 // sequence in place of an offset.
-func (o *outbox) putAck(id uint32, a ack) {
+func (o *sendBuffer) putAck(id uint32, a ack) {
 	if o.closed {
 		return
 	}
@@ -252,7 +252,7 @@ func (d *handle) wake() {
 }
 
 // addWaiting appends d to the list of handles whose first ack waits for durability; mu is held.
-func (o *outbox) addWaiting(d *handle) {
+func (o *sendBuffer) addWaiting(d *handle) {
 	d.acks.prev = o.newest
 	if o.newest == nil {
 		o.oldest = d
@@ -263,7 +263,7 @@ func (o *outbox) addWaiting(d *handle) {
 }
 
 // removeWaiting removes d from the list of handles whose first ack waits for durability, if it is there; mu is held.
-func (o *outbox) removeWaiting(d *handle) {
+func (o *sendBuffer) removeWaiting(d *handle) {
 	prev, next := d.acks.prev, d.acks.next
 	switch {
 	case prev != nil:

@@ -26,7 +26,7 @@ const (
 type backgroundRequests struct {
 	running atomic.Int32
 
-	// guarded by outbox.mu; nil until the first request
+	// guarded by sendBuffer.mu; nil until the first request
 	ctx    context.Context
 	cancel context.CancelFunc
 }

@@ -49,7 +49,7 @@ type clusterConn struct {
 
 	reviewSoon bool // owned by the watchdog; the result of the last Review
 
-	waitingForwarders int // guarded by outbox.mu; forwarders that wait for the write side
+	waitingForwarders int // guarded by sendBuffer.mu; forwarders that wait for the write side
 
 	lostLeader atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
 	consumer   atomic.Pointer[legacyConsumer] // set for a forwarded HermitMQ consumer

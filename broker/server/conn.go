@@ -27,7 +27,7 @@ const (
 // conn is one client connection.
 //
 // Ownership: the reader goroutine serves the connection and cleans it up. While a publish loop serves the connection,
-// the loop owns the reader's fields. The write side belongs to the goroutine that set outbox.owned.
+// the loop owns the reader's fields. The write side belongs to the goroutine that set sendBuffer.owned.
 type conn struct {
 	// immutable
 	server    *Server
@@ -38,7 +38,7 @@ type conn struct {
 
 	sock socket.Socket
 	in   buffer.Input // owned by the reader
-	out  outbox
+	out  sendBuffer
 	loop loopState
 
 	gate *gate.Gate // the authenticated user and its rights; nil if auth is off

@@ -16,7 +16,7 @@ import (
 
 // This file sends stored messages to subscribers. A section is a byte range of a log file, and a run is a DELIVER
 // header followed by the frames of one section. Credit is how much more the client has agreed to receive. The write
-// side of a socket belongs to one goroutine at a time; see outbox.
+// side of a socket belongs to one goroutine at a time; see sendBuffer.
 
 // copyBelow is the size of a run, in bytes, below which reading it and writing it together with
 // its header costs less than sendfile (measured break-even 12 KiB).
@@ -168,8 +168,8 @@ func (c *conn) sendEmpty(s *subscription, atStop bool) error {
 	return nil
 }
 
-// queueRun puts a DELIVER run into the outbox. It is for the short runs that the server makes up, which are not read
-// from the log. A run with DeliverDone ends the subscription.
+// queueRun puts a DELIVER run into the send buffer. It is for the short runs that the server makes up, which are not
+// read from the log. A run with DeliverDone ends the subscription.
 func (c *conn) queueRun(s *subscription, flags protocol.DeliverFlags, watermark uint64, frames []byte) {
 	var h protocol.Header
 	h.PutDeliver(s.id, flags, uint16(s.source().Epoch()), watermark, uint32(len(frames)))

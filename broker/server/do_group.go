@@ -37,7 +37,7 @@ type membership struct {
 	correlation uint64   // correlation id of its GROUP_JOIN, which pushes reuse
 	topics      []string // the topics that it reads
 
-	// guarded by outbox.mu
+	// guarded by sendBuffer.mu
 	started bool            // the response to GROUP_JOIN is queued
 	ended   bool            // nothing more is sent
 	early   []byte          // pushes that arrived before that response; at most those of one group

@@ -39,7 +39,7 @@ type handle struct {
 	rightsTable *auth.Table // the access table from which writable was computed
 	writable    bool        // the user may write to the topic
 
-	acks ackQueue // guarded by outbox.mu
+	acks ackQueue // guarded by sendBuffer.mu
 }
 
 // cancelWait unregisters the handle's durability waiter.
@@ -281,7 +281,7 @@ func (c *conn) applyBatches() {
 }
 
 // queueAcks queues the acks of the current read's runs after their pass has stored them. An ack that needs no flush or
-// commit goes straight to the outbox, and the others wait in the ackQueue of their handle.
+// commit goes straight to the send buffer, and the others wait in the ackQueue of their handle.
 func (c *conn) queueAcks() {
 	if len(c.runs) == 0 {
 		return
@@ -301,7 +301,7 @@ func (c *conn) queueAcks() {
 	}
 	o.mu.Unlock()
 	c.server.options.Meters.Answered(metrics.ProduceRuns, accepted)
-	// sendDue takes the outbox's lock itself.
+	// sendDue takes the send buffer's lock itself.
 	for i := range c.runs {
 		if r := &c.runs[i]; r.waits {
 			r.handle.sendDue()
@@ -312,10 +312,10 @@ func (c *conn) queueAcks() {
 	c.runs, c.runBytes, c.appendDue = nil, 0, false
 }
 
-// queueAck queues the answer to one run after its append; outbox.mu is held. A stored run gets an ack, at a level that
-// depends on whether it may be acknowledged before the cluster has committed it. A refused run gets its error, which is
-// also counted in the metrics and noted for the partition's diagnosis.
-func (d *handle) queueAck(o *outbox, r *producedRun) {
+// queueAck queues the answer to one run after its append; sendBuffer.mu is held. A stored run gets an ack, at a level
+// that depends on whether it may be acknowledged before the cluster has committed it. A refused run gets its error,
+// which is also counted in the metrics and noted for the partition's diagnosis.
+func (d *handle) queueAck(o *sendBuffer, r *producedRun) {
 	if r.refused == nil {
 		e, done := &r.batch.entries[r.entry], &r.batch.outcomes[r.entry]
 		if done.Err == nil {
@@ -338,7 +338,7 @@ func repeated(p producerstate.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused. Most runs get one ack. If deduplication split the run
 // into new and repeated messages, each part gets an ack of its own, and AckMore marks all but the last.
-func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done *partition.Receipt) {
+func (d *handle) queueAccepted(o *sendBuffer, r *producedRun, e *storage.Entry, done *partition.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
 	}
@@ -382,7 +382,8 @@ func (d *handle) queueAccepted(o *outbox, r *producedRun, e *storage.Entry, done
 	}
 }
 
-// refuseRunNow writes a refusal straight to the outbox. It is for an unknown or remote handle, which has no ack queue.
+// refuseRunNow writes a refusal straight to the send buffer. It is for an unknown or remote handle, which has no ack
+// queue.
 func (c *conn) refuseRunNow(id uint32, r producedRun) {
 	c.server.countRefusedRun(r.refused.Code)
 	c.out.mu.Lock()

@@ -10,7 +10,7 @@
 // all connections.
 //
 //	socket ─▶ input ─▶ frames ─▶ runs ─▶ Partition.Append ─▶ acknowledgements ──┐
-//	socket ◀─ write loop ◀─ outbox ◀────────────────────────────────────────────┤
+//	socket ◀─ write loop ◀─ send buffer ◀───────────────────────────────────────┤
 //	            └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
 //
 // A connection that only publishes is served by a publish loop in place of its reader. The loop runs the same steps for
@@ -20,7 +20,7 @@
 // and a stored batch is sliced if few of its messages are leased. SETTLE requests are batched like runs, with one call
 // per queue and read, and are answered in order once they are durable.
 //
-//	SETTLE ─▶ settles ─▶ Consumer.Settle ─▶ acks of the handle ─▶ outbox
+//	SETTLE ─▶ settles ─▶ Consumer.Settle ─▶ acks of the handle ─▶ send buffer
 //	write loop ─▶ Consumer.Lease ─▶ grants ─▶ lease table, whole frames or slices ─▶ socket
 //
 // # Not promised

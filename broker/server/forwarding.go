@@ -393,7 +393,7 @@ func (c downstream) Abort(err error) { c.abort(errors.Join(errForwarding, err)) 
 var errForwarding = errors.New("server: forwarding failed")
 
 // handOverToForwarder passes the write side from the caller to a waiting forwarder, and reports whether there was one;
-// outbox.mu is held.
+// sendBuffer.mu is held.
 func (c *conn) handOverToForwarder() bool {
 	m := c.cluster
 	if m == nil || m.waitingForwarders == 0 {

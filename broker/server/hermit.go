@@ -24,7 +24,7 @@ func (c *conn) serveLegacy() error {
 	return err
 }
 
-func (o *outbox) isOpen() bool {
+func (o *sendBuffer) isOpen() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return !o.closed
@@ -251,7 +251,7 @@ func (l *legacyProducer) releaseBuffer() {
 }
 
 // putLegacyAck appends a HermitMQ ack to pending: 0x00 and the offset, or 0xFF and 8 zero bytes; mu is held.
-func (o *outbox) putLegacyAck(a ack) {
+func (o *sendBuffer) putLegacyAck(a ack) {
 	if o.closed {
 		return
 	}

@@ -73,8 +73,8 @@ func (h localHost) NoteRefusedSettlement(topic, queue string, why *protocol.Erro
 func (c *conn) InProcess() bool { return c.origin() != nil }
 
 // writeInProcess passes the pending frames directly to a client in this process, which saves starting a write loop. It
-// returns false if there is anything else to write, or if the client cannot take them at once. outbox.mu is held, and
-// the write side has no owner.
+// returns false if there is anything else to write, or if the client cannot take them at once. sendBuffer.mu is held,
+// and the write side has no owner.
 func (c *conn) writeInProcess() (written bool) {
 	o := &c.out
 	local, ok := c.sock.Net().(*inproc.Conn)

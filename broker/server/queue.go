@@ -44,7 +44,7 @@ type queueDelivery struct {
 	slicer      sliceWriter
 	head        frameHead // scratch space for nextRun
 
-	// guarded by outbox.mu
+	// guarded by sendBuffer.mu
 	unsubscribed bool // the client sent UNSUBSCRIBE, but may still settle its leases
 	delivering   bool // deliverQueue is running, and calls closeQueue if the subscription ends meanwhile
 	closed       bool

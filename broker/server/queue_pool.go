@@ -18,7 +18,7 @@ const turnTimeout = 50 * time.Millisecond
 type poolDelivery struct {
 	consumer *partition.PoolConsumer // immutable
 
-	// guarded by outbox.mu
+	// guarded by sendBuffer.mu
 	requested bool   // a request is unanswered; subscription.credit is its size
 	flags     uint32 // flags of the last request
 	woken     bool   // the consumer's Wake was called since the last leasePooled
@@ -39,7 +39,7 @@ func (s *subscription) wakePool() {
 	s.wake()
 }
 
-// poolCredit handles a CREDIT frame for a pool subscription; outbox.mu is held. The frame is either a request for
+// poolCredit handles a CREDIT frame for a pool subscription; sendBuffer.mu is held. The frame is either a request for
 // messages, of which only one may be unanswered, or cancels the wait of the last request. It does not start the write
 // loop. The reader does so after it has applied the SETTLEs of the same read, so that an ack and the next lease take
 // one round trip.

@@ -15,16 +15,16 @@ const (
 	flushThreshold       = 1 << 18 // bytes of unsent control frames at which the reader flushes between two requests
 )
 
-// outbox holds a connection's outgoing control frames and the subscriptions that are ready to deliver. Its lock is
+// sendBuffer holds a connection's outgoing control frames and the subscriptions that are ready to deliver. Its lock is
 // never held during a write.
 //
 // The goroutine that sets owned has exclusive use of the socket's write side and of the delivery state, until it calls
 // releaseWriteSide or hands over to a forwarder.
-type outbox struct {
+type sendBuffer struct {
 	spares *spares // immutable
 
 	mu   sync.Mutex
-	room sync.Cond // on mu; signalled when frames or acks leave, the write side is released, or the outbox closes
+	room sync.Cond // on mu; signalled when frames or acks leave, the write side is released, or the send buffer closes
 
 	// guarded by mu
 	pending        []byte        // complete control frames, in order; a buffer from spares, nil when empty
@@ -44,10 +44,10 @@ type outbox struct {
 	background     backgroundRequests
 }
 
-func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }
+func (o *sendBuffer) init(s *spares) { o.spares, o.room.L = s, &o.mu }
 
 // pendingBuffer returns pending for the caller to append to, taking a spare buffer if needed; mu is held.
-func (o *outbox) pendingBuffer() []byte {
+func (o *sendBuffer) pendingBuffer() []byte {
 	if o.pending == nil {
 		o.pending = o.spares.frameBuffer()
 	}
@@ -55,7 +55,7 @@ func (o *outbox) pendingBuffer() []byte {
 }
 
 // add appends a control frame without payload to pending; mu is held.
-func (o *outbox) add(h *protocol.Header) {
+func (o *sendBuffer) add(h *protocol.Header) {
 	if !o.closed {
 		o.pending = append(o.pendingBuffer(), h[:]...)
 	}
@@ -63,7 +63,7 @@ func (o *outbox) add(h *protocol.Header) {
 
 // enqueue puts s at the end of the list of subscriptions that may have something to deliver; mu is held. It does
 // nothing if s is listed already or has ended, or if the connection has stopped delivering.
-func (o *outbox) enqueue(s *subscription) {
+func (o *sendBuffer) enqueue(s *subscription) {
 	if s.queued || s.removed || o.closed || o.finishing || o.draining {
 		return
 	}
@@ -77,7 +77,7 @@ func (o *outbox) enqueue(s *subscription) {
 }
 
 // dequeue removes and returns the head of the ready list, or nil; mu is held.
-func (o *outbox) dequeue() *subscription {
+func (o *sendBuffer) dequeue() *subscription {
 	s := o.readyHead
 	if s == nil {
 		return nil
@@ -90,12 +90,12 @@ func (o *outbox) dequeue() *subscription {
 }
 
 // hasWork reports whether there is something to write; mu is held.
-func (o *outbox) hasWork() bool {
+func (o *sendBuffer) hasWork() bool {
 	return !o.closed && (len(o.pending) > 0 || o.readyHead != nil || o.finishing)
 }
 
 // takePending detaches the pending frames; mu is held. The caller returns the buffer to spares.
-func (o *outbox) takePending() []byte {
+func (o *sendBuffer) takePending() []byte {
 	buf := o.pending
 	o.pending = nil
 	return buf
@@ -264,7 +264,7 @@ func (c *conn) finish() {
 }
 
 // stopDeliveries empties the ready list and keeps it empty. A delivery in progress completes; mu is held.
-func (o *outbox) stopDeliveries() {
+func (o *sendBuffer) stopDeliveries() {
 	o.draining = true
 	o.readyHead, o.readyTail = nil, nil
 }

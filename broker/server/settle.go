@@ -222,7 +222,7 @@ var allSettled protocol.SettleReply
 
 // putSettled appends the response to a SETTLE to the pending frames; mu is held. It is an error if the whole request
 // was refused, and otherwise lists the items that were refused, usually none.
-func (o *outbox) putSettled(a ack) {
+func (o *sendBuffer) putSettled(a ack) {
 	if a.refused != nil {
 		o.putError(protocol.OpSettle, a.sequence, a.refused)
 		return

@@ -8,7 +8,7 @@ import (
 // This file serves protocol.SubscribeSlices. A reader of short pages subscribes again for each, and would otherwise be
 // sent the same large frame many times.
 
-// maxStreamSlice bounds a slice in bytes, because it is copied to the outbox.
+// maxStreamSlice bounds a slice in bytes, because it is copied to the send buffer.
 const maxStreamSlice = 256 << 10
 
 // maySlice reports whether a section that begins at the offset base, and ends at the cursor, is worth slicing. Only a

@@ -53,7 +53,7 @@ type subscription struct {
 
 	unsliced uint64 // the offset at which the next slice of the frame at the cursor begins, if it lies in that frame
 
-	// guarded by outbox.mu
+	// guarded by sendBuffer.mu
 	credit      int64 // bytes for a stream, where one run may exceed it; messages for a queue
 	needsCredit bool  // delivery is paused until a CREDIT arrives
 	expired     bool  // one-shot: the timeout has passed
@@ -315,13 +315,13 @@ func refusalOf(op protocol.Opcode, err error) *protocol.Error {
 }
 
 // putError appends an error response to pending; mu is held.
-func (o *outbox) putError(op protocol.Opcode, correlation uint64, e *protocol.Error) {
+func (o *sendBuffer) putError(op protocol.Opcode, correlation uint64, e *protocol.Error) {
 	o.putRefusal(op, correlation, e, throttleMillis)
 }
 
 // putRefusal appends an error response to the pending frames; mu is held. If the error is THROTTLED, the header tells
 // the client to wait for pause ms before it retries.
-func (o *outbox) putRefusal(op protocol.Opcode, correlation uint64, e *protocol.Error, pause uint32) {
+func (o *sendBuffer) putRefusal(op protocol.Opcode, correlation uint64, e *protocol.Error, pause uint32) {
 	if o.closed {
 		return
 	}

@@ -5,7 +5,7 @@
 // of message frames for each target partition. Once it is committed, the transaction is decided. The source's leader
 // then relays each share to its target until the target has committed it:
 //
-//	source   TXN ──────────────────────────────▶ TXN_DONE      Outbox: shares that may not have arrived
+//	source   TXN ──────────────────────────────▶ TXN_DONE      RelayQueue: shares that may not have arrived
 //	target        TXN_RELAY, message frames ───┘               Marks: how far each source has got
 //
 // Each transaction has a serial that rises within its source. Shares reach a target in that order, so a target needs

@@ -18,26 +18,26 @@ const batchBytes = 256 << 10
 type occurrence struct {
 	cronwire.FireRecord
 	spec     cronwire.Spec // when it fired
-	position *list.Element // in its outbox
+	position *list.Element // in its pending list
 	refused  bool          // an attempt to publish it has failed
 }
 
-// outbox is the schedules that have a pending occurrence for one partition.
-type outbox struct {
+// pendingList is the schedules that have a pending occurrence for one partition.
+type pendingList struct {
 	entries list.List // of *entry, in the order of their tickets; never empty
 	refusal string    // of the last attempt to publish
 }
 
 // addPending makes o the schedule's pending occurrence, which has fired but is not known to be published. It joins the
-// end of its partition's outbox, because occurrences must be published in the order of their tickets.
+// end of its partition's pending list, because occurrences must be published in the order of their tickets.
 func (t *Table) addPending(e *entry, o *occurrence) {
-	if t.outboxes == nil {
-		t.outboxes = make(map[uint32]*outbox)
+	if t.pendingLists == nil {
+		t.pendingLists = make(map[uint32]*pendingList)
 	}
-	if t.outboxes[o.Partition] == nil {
-		t.outboxes[o.Partition] = new(outbox)
+	if t.pendingLists[o.Partition] == nil {
+		t.pendingLists[o.Partition] = new(pendingList)
 	}
-	e.pending, o.position = o, t.outboxes[o.Partition].entries.PushBack(e)
+	e.pending, o.position = o, t.pendingLists[o.Partition].entries.PushBack(e)
 }
 
 // dropPending forgets the pending occurrence of a schedule, if it has one.
@@ -46,25 +46,25 @@ func (t *Table) dropPending(e *entry) {
 	if o == nil {
 		return
 	}
-	box := t.outboxes[o.Partition]
-	box.entries.Remove(o.position)
-	if box.entries.Len() == 0 {
-		delete(t.outboxes, o.Partition)
+	pending := t.pendingLists[o.Partition]
+	pending.entries.Remove(o.position)
+	if pending.entries.Len() == 0 {
+		delete(t.pendingLists, o.Partition)
 	}
 	e.pending = nil
 }
 
 // Targets lists the partitions that have pending occurrences.
-func (t *Table) Targets() []uint32 { return slices.Sorted(maps.Keys(t.outboxes)) }
+func (t *Table) Targets() []uint32 { return slices.Sorted(maps.Keys(t.pendingLists)) }
 
 // Batch returns the frames of the oldest pending occurrences of a partition, in the order of their tickets, and the
 // last of these tickets. A partition accepts only rising tickets, so no occurrence may be left out.
 func (t *Table) Batch(partition uint32) (frames []byte, last uint64, err error) {
-	box := t.outboxes[partition]
-	if box == nil {
+	pending := t.pendingLists[partition]
+	if pending == nil {
 		return nil, 0, nil
 	}
-	for at := box.entries.Front(); at != nil && len(frames) < batchBytes; at = at.Next() {
+	for at := pending.entries.Front(); at != nil && len(frames) < batchBytes; at = at.Next() {
 		o := at.Value.(*entry).pending
 		f, err := o.frame()
 		if err != nil {
@@ -78,8 +78,8 @@ func (t *Table) Batch(partition uint32) (frames []byte, last uint64, err error) 
 // Published is told that a partition has stored the occurrences up to the ticket last. They are no longer pending, so
 // their schedules can fire again.
 func (t *Table) Published(partition uint32, last uint64) {
-	for t.outboxes[partition] != nil {
-		e := t.outboxes[partition].entries.Front().Value.(*entry)
+	for t.pendingLists[partition] != nil {
+		e := t.pendingLists[partition].entries.Front().Value.(*entry)
 		if e.pending.Ticket > last {
 			return
 		}
@@ -92,12 +92,12 @@ func (t *Table) Published(partition uint32, last uint64) {
 // Refused records why a partition did not accept its pending occurrences, which then shows as the problem of their
 // schedules. It reports whether any of those occurrences had not been refused before.
 func (t *Table) Refused(partition uint32, why string) (first bool) {
-	box := t.outboxes[partition]
-	if box == nil {
+	pending := t.pendingLists[partition]
+	if pending == nil {
 		return false
 	}
-	box.refusal = why
-	for at := box.entries.Back(); at != nil; at = at.Prev() {
+	pending.refusal = why
+	for at := pending.entries.Back(); at != nil; at = at.Prev() {
 		e := at.Value.(*entry)
 		if e.pending.refused { // and so are all before it
 			break

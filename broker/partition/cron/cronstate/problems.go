@@ -63,7 +63,7 @@ func (t *Table) problem(e *entry, now int64) string {
 	case e.invalid != nil:
 		return e.invalid.Error()
 	case e.pending != nil && e.pending.refused:
-		return t.outboxes[e.pending.Partition].refusal
+		return t.pendingLists[e.pending.Partition].refusal
 	case refusal != nil && !e.Paused:
 		return protocol.AsError(refusal).Text()
 	case e.After > uint64(now+int64(Grace)):

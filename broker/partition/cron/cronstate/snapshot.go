@@ -46,7 +46,7 @@ func (t *Table) Restore(b []byte) error {
 // Loader restores a table.
 type Loader struct {
 	table   *Table
-	pending map[*entry]*occurrence // they enter their outboxes last, in the order of their tickets
+	pending map[*entry]*occurrence // they enter their pending lists last, in the order of their tickets
 }
 
 // NewLoader empties the table and returns its loader.

@@ -32,12 +32,12 @@ type Table struct {
 	owners Owners
 	schema SchemaID
 
-	byName   byName
-	byDue    byDue
-	outboxes map[uint32]*outbox // by partition
-	ticket   uint64             // the last one issued; 0 = never used
-	bytes    int64              // see Bytes
-	saved    saved
+	byName       byName
+	byDue        byDue
+	pendingLists map[uint32]*pendingList // by partition
+	ticket       uint64                  // the last one issued; 0 = never used
+	bytes        int64                   // see Bytes
+	saved        saved
 
 	tombstones int // among the entries
 

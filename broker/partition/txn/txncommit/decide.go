@@ -74,7 +74,7 @@ func (s *Service) decide(m *txn.Request, refusal error) (index uint64, arrived <
 	}
 	x := st.Transactions()
 	var q AckedQueue
-	serial, err := x.Outbox.Repeats(m)
+	serial, err := x.RelayQueue.Repeats(m)
 	switch {
 	case err != nil:
 	// The request repeats a transaction that is already decided.
@@ -124,17 +124,17 @@ func (s *Service) appendTransaction(st Locked, m *txn.Request) (serial uint64, q
 	return r.Serial, q, nil
 }
 
-// RelayShares starts delivering the messages (shares) of a TXN record that was just appended. They wait in the outbox,
-// and each target gets a goroutine that sends them. The steps of a flow for this same partition may be stored at once
-// instead; see storesAtOnce. It also updates the metrics and the memory budget.
+// RelayShares starts delivering the messages (shares) of a TXN record that was just appended. They wait in the relay
+// queue, and each target gets a goroutine that sends them. The steps of a flow for this same partition may be stored at
+// once instead; see storesAtOnce. It also updates the metrics and the memory budget.
 func (s *Service) RelayShares(st Locked, r *txn.Record) {
 	x := st.Transactions()
-	x.Outbox.Add(r, st.Now())
+	x.RelayQueue.Add(r, st.Now())
 	if s.storesAtOnce(r) {
 		s.storeOwnShares(st)
 	}
 	for i := range r.Shares {
-		if to := r.Shares[i].Target; x.Outbox.Has(to) {
+		if to := r.Shares[i].Target; x.RelayQueue.Has(to) {
 			x.startRoute(to)
 		}
 	}
@@ -200,7 +200,7 @@ func (s *Service) Hold(ctx context.Context) (waiting *txn.Target) {
 		st := s.host.Lock()
 		x := st.Transactions()
 		x.heldUntil, waiting = s.log.Node.Clock.Steady()+int64(deletionHold), nil
-		for to := range x.Outbox.Targets() {
+		for to := range x.RelayQueue.Targets() {
 			if to.ID != s.log.Topic.ID() {
 				waiting = &to
 			}
@@ -224,7 +224,7 @@ func (s *Service) Release() {
 func (s *Service) PendingTargets() []txn.Target {
 	st := s.host.Lock()
 	defer st.Unlock()
-	return slices.Collect(st.Transactions().Outbox.Targets())
+	return slices.Collect(st.Transactions().RelayQueue.Targets())
 }
 
 // OwnShare returns the messages that a transaction publishes to its own source partition, or an empty share. It
@@ -245,11 +245,11 @@ func (s *Service) storesAtOnce(r *txn.Record) bool {
 }
 
 // storeOwnShares appends the messages that transactions have for this same partition now, without the background relay.
-// They leave the outbox here, unless a relay goroutine is running for the partition, which then finds them stored and
-// removes them. After a failure they stay in the outbox, and the relay tries again.
+// They leave the relay queue here, unless a relay goroutine is running for the partition, which then finds them stored
+// and removes them. After a failure they stay in the relay queue, and the relay tries again.
 func (s *Service) storeOwnShares(st Locked) {
 	x, self := st.Transactions(), s.log.AsTarget()
-	d := txn.Delivery{Source: txn.Source{Topic: self.ID, Partition: s.log.Number}, Parcels: x.Outbox.Next(self)}
+	d := txn.Delivery{Source: txn.Source{Topic: self.ID, Partition: s.log.Number}, Parcels: x.RelayQueue.Next(self)}
 	if s.appendParcels(st, &d) != nil {
 		return
 	}

@@ -36,7 +36,7 @@ type Relay func(ctx context.Context, to txn.Target, d *txn.Delivery) error
 // Relays delivers the shares of all partitions of a node. It is safe for concurrent use.
 type Relays struct {
 	starting *wait.Pool[route]
-	bytes    atomic.Int64 // of all outboxes
+	bytes    atomic.Int64 // of all relay queues
 }
 
 // NewRelays returns Relays without work.

@@ -95,7 +95,7 @@ func (s *Service) relayAll(ctx context.Context, to txn.Target, receiver *Service
 	d := txn.Delivery{Source: txn.Source{Topic: s.log.Topic.ID(), Partition: s.log.Number}}
 	for {
 		st := s.host.Lock()
-		d.Parcels = st.Transactions().Outbox.Next(to)
+		d.Parcels = st.Transactions().RelayQueue.Next(to)
 		st.Unlock()
 		if len(d.Parcels) == 0 {
 			return nil

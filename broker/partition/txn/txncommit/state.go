@@ -20,7 +20,7 @@ const sessionMemory = 64
 type State struct {
 	service *Service
 
-	Outbox     txnstate.Outbox
+	RelayQueue txnstate.RelayQueue
 	marks      txnstate.Marks
 	restored   bool
 	decided    uint64                   // index of the newest TXN record, or a later one
@@ -42,7 +42,7 @@ func (s *Service) NewState() State { return State{service: s} }
 func (x *State) Resume() {
 	log := x.service.log
 	x.restored, x.decided = true, log.Storage.Written().Index
-	for to := range x.Outbox.Targets() {
+	for to := range x.RelayQueue.Targets() {
 		x.startRoute(to)
 	}
 	x.updateGauges(log.Retired())
@@ -52,35 +52,35 @@ func (x *State) Resume() {
 func (x *State) Decided() uint64 { return x.decided }
 
 // Used reports whether the partition has been a source or a target.
-func (x *State) Used() bool { return x.Outbox.Used() || x.marks.Len() > 0 }
+func (x *State) Used() bool { return x.RelayQueue.Used() || x.marks.Len() > 0 }
 
-// Section returns the functions that save and restore, in a checkpoint, the undelivered transactions (the outbox) and
-// the marks of what was received from each source. Once the partition is open, Restore does nothing, because a rebuild
-// of the queues leaves both valid.
+// Section returns the functions that save and restore, in a checkpoint, the undelivered transactions (the relay queue)
+// and the marks of what was received from each source. Once the partition is open, Restore does nothing, because a
+// rebuild of the queues leaves both valid.
 func (x *State) Section() checkpoint.Section {
 	return checkpoint.Section{
 		Tag: 2,
 		Save: func(dst []byte) []byte {
-			return txnstate.AppendSnapshot(dst, x.service.log.Topic.ID(), &x.Outbox, &x.marks)
+			return txnstate.AppendSnapshot(dst, x.service.log.Topic.ID(), &x.RelayQueue, &x.marks)
 		},
 		Restore: func(b []byte) (err error) {
 			if !x.restored {
-				x.Outbox, x.marks, err = txnstate.Restore(b, x.service.log.Topic.ID())
+				x.RelayQueue, x.marks, err = txnstate.Restore(b, x.service.log.Topic.ID())
 			}
 			return err
 		},
 	}
 }
 
-// Replay rebuilds from one frame of the log, while the partition opens, the undelivered transactions (the outbox) and
-// the marks of what was received from each source.
+// Replay rebuilds from one frame of the log, while the partition opens, the undelivered transactions (the relay queue)
+// and the marks of what was received from each source.
 func (x *State) Replay(f protocol.Frame) error {
-	return errors.Join(x.Outbox.Replay(f, x.service.log.Topic.ID()), x.marks.Replay(f))
+	return errors.Join(x.RelayQueue.Replay(f, x.service.log.Topic.ID()), x.marks.Replay(f))
 }
 
 // arrival returns a channel that is closed when a transaction has no pending share, or nil if it has none now.
 func (x *State) arrival(serial uint64) chan struct{} {
-	if x.Outbox.Pending(serial) && x.arrivals[serial] == nil {
+	if x.RelayQueue.Pending(serial) && x.arrivals[serial] == nil {
 		if x.arrivals == nil {
 			x.arrivals = make(map[uint64]chan struct{})
 		}
@@ -97,7 +97,7 @@ func (x *State) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + x.service.log.Topic.Name() + " is being deleted"}
 	}
 	for i := range m.Shares {
-		// Refuse while one of the targets is failing, so that it does not fill the outbox.
+		// Refuse while one of the targets is failing, so that it does not fill the relay queue.
 		if s := x.routes[m.Shares[i].Target]; s != nil {
 			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.Of(s.cause).Setting}
 		}
@@ -106,23 +106,23 @@ func (x *State) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
 	}
-	if x.Outbox.Len() > 0 && x.service.log.Memory.Overdrawn(budget.Transactions) {
+	if x.RelayQueue.Len() > 0 && x.service.log.Memory.Overdrawn(budget.Transactions) {
 		return 0, &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting,
 			Detail: "transactions that have not reached their targets fill the broker's memory budget"}
 	}
-	return x.Outbox.Admit(m, now)
+	return x.RelayQueue.Admit(m, now)
 }
 
-// finish removes the parcels that a target has committed from the outbox, and wakes the requests that wait for those
-// transactions to arrive. The TXN_DONE record of this only saves work after a restart, so it is left for the next TXN
-// record or for maintenance. Appended at once, its flush would delay the next transaction.
+// finish removes the parcels that a target has committed from the relay queue, and wakes the requests that wait for
+// those transactions to arrive. The TXN_DONE record of this only saves work after a restart, so it is left for the next
+// TXN record or for maintenance. Appended at once, its flush would delay the next transaction.
 func (x *State) finish(to txn.Target, parcels []txn.Parcel) {
 	done := txn.Done{Target: to, Serial: parcels[len(parcels)-1].Serial}
-	x.Outbox.Finish(done)
+	x.RelayQueue.Finish(done)
 	x.unlogged = append(slices.DeleteFunc(x.unlogged, func(d txn.Done) bool { return d.Target == to }), done)
 	x.setStall(to, nil)
 	for _, parcel := range parcels {
-		if arrived := x.arrivals[parcel.Serial]; arrived != nil && !x.Outbox.Pending(parcel.Serial) {
+		if arrived := x.arrivals[parcel.Serial]; arrived != nil && !x.RelayQueue.Pending(parcel.Serial) {
 			close(arrived)
 			delete(x.arrivals, parcel.Serial)
 		}
@@ -132,7 +132,7 @@ func (x *State) finish(to txn.Target, parcels []txn.Parcel) {
 // next returns the next shares to relay to a target. If there are none or the partition is retired, it removes the
 // route, and the caller's goroutine must end.
 func (x *State) next(to txn.Target, retired bool) (parcels []txn.Parcel) {
-	if parcels = x.Outbox.Next(to); len(parcels) > 0 && !retired {
+	if parcels = x.RelayQueue.Next(to); len(parcels) > 0 && !retired {
 		return parcels
 	}
 	x.setStall(to, nil)
@@ -174,9 +174,9 @@ func (x *State) setStall(to txn.Target, s *stall) {
 	x.service.stalled.Store(s)
 }
 
-// updateGauges reports the pending transactions to metrics and the memory budget, after the outbox changed or the partition was retired.
+// updateGauges reports the pending transactions to metrics and the memory budget, after the relay queue changed or the partition was retired.
 func (x *State) updateGauges(retired bool) {
-	count, bytes := x.Outbox.Len(), x.Outbox.Bytes()
+	count, bytes := x.RelayQueue.Len(), x.RelayQueue.Bytes()
 	if retired {
 		count, bytes = 0, 0
 	}
@@ -186,9 +186,9 @@ func (x *State) updateGauges(retired bool) {
 	x.measure()
 }
 
-// measure reports the size of the outbox and the marks to the memory budget.
+// measure reports the size of the relay queue and the marks to the memory budget.
 func (x *State) measure() {
-	x.service.log.Memory.Set(budget.Transactions, x.Outbox.Bytes()+x.batchBytes+sessionMemory*int64(x.Outbox.Sessions()+x.marks.Len()))
+	x.service.log.Memory.Set(budget.Transactions, x.RelayQueue.Bytes()+x.batchBytes+sessionMemory*int64(x.RelayQueue.Sessions()+x.marks.Len()))
 }
 
 // ReportMemory updates the memory budget, in which the open batches of jobs count as transactions.

@@ -20,12 +20,12 @@ func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
 	request := &txn.Request{Shares: []txn.Share{share}}
 	serial, err := x.Admit(request, 0)
 	require.NoError(t, err, "one always fits")
-	x.Outbox.Add(&txn.Record{Serial: serial, Shares: request.Shares}, 0)
+	x.RelayQueue.Add(&txn.Record{Serial: serial, Shares: request.Shares}, 0)
 	x.updateGauges(false)
 
 	_, err = x.Admit(request, 0)
 	require.ErrorIs(t, err, protocol.Throttled)
-	x.finish(share.Target, x.Outbox.Next(share.Target))
+	x.finish(share.Target, x.RelayQueue.Next(share.Target))
 	x.updateGauges(false)
 	_, err = x.Admit(request, 0)
 	require.NoError(t, err)

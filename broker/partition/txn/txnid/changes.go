@@ -97,9 +97,9 @@ func (c *Coordinator) logChange(st Locked, change *txnidstate.Change) (serial ui
 	}
 	switch {
 	case change.End != nil:
-		r.Serial, kind = x.Outbox.NextSerial(now), appender.State
+		r.Serial, kind = x.RelayQueue.NextSerial(now), appender.State
 	case len(r.Shares) == 0:
-		r.Serial = x.Outbox.NextSerial(now)
+		r.Serial = x.RelayQueue.NextSerial(now)
 	default:
 		r.Serial, err = x.Admit(&txn.Request{Shares: r.Shares}, now)
 	}

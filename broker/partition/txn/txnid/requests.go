@@ -41,7 +41,7 @@ func (c *Coordinator) Init(ctx context.Context, id, user string, m *txn.Init) (*
 // the work of those transactions.
 func (c *Coordinator) awaitCommits(ctx context.Context, e *txnidstate.Entry) error {
 	st := c.host.Lock()
-	serials := st.Transactions().Outbox.Commits(e.Producer.ID, e.Previous.ID) // the last epoch is followed by a new producer ID
+	serials := st.Transactions().RelayQueue.Commits(e.Producer.ID, e.Previous.ID) // the last epoch is followed by a new producer ID
 	st.Unlock()
 	for _, serial := range serials {
 		if err := c.awaitArrival(ctx, serial); err != nil {
@@ -234,7 +234,7 @@ func (c *Coordinator) Describe(ctx context.Context, id string, m *txn.Describe) 
 // transaction. id may be empty.
 func (c *Coordinator) WillEnd(ctx context.Context, id string, producer txn.Producer, in txn.Target) (ends bool, err error) {
 	_, err = c.decideLocked(ctx, id, func(st Locked, t *txnidstate.Table) (*txnidstate.Change, error) {
-		ends = t.HasOpen(id, producer, in) || st.Transactions().Outbox.Ends(producer, in)
+		ends = t.HasOpen(id, producer, in) || st.Transactions().RelayQueue.Ends(producer, in)
 		return nil, nil
 	})
 	return ends, err

@@ -1,5 +1,5 @@
-// Package txnstate has the two state machines behind transactions: the Outbox of a source partition and the Marks of a
-// target. It has no clock, lock or I/O. Package txn describes the protocol.
+// Package txnstate has the two state machines behind transactions: the RelayQueue of a source partition and the Marks
+// of a target. It has no clock, lock or I/O. Package txn describes the protocol.
 package txnstate
 
 import (
@@ -19,9 +19,9 @@ import (
 // sequence of transactions, by which a repeated request is recognized.
 
 const (
-	// MaxPending bounds the Bytes of one Outbox.
+	// MaxPending bounds the Bytes of one RelayQueue.
 	MaxPending = 16 << 20
-	// MaxSessions bounds the sessions that an Outbox remembers.
+	// MaxSessions bounds the sessions that a RelayQueue remembers.
 	MaxSessions = 1 << 16
 
 	// shareOverhead is charged for each share, so that the bound on bytes also bounds targets and their goroutines.
@@ -32,11 +32,11 @@ const (
 	keptSessions = 256
 )
 
-// Outbox is the state of a source partition: the shares that may not have reached their targets, and the last
+// RelayQueue is the state of a source partition: the shares that may not have reached their targets, and the last
 // transaction of each session. It holds copies of the shares, so it needs no record of the log.
 //
 // The zero value is empty. The owner enters each TXN and TXN_DONE record after appending it, and again on replay.
-type Outbox struct {
+type RelayQueue struct {
 	serial   uint64
 	byTarget map[txn.Target][]txn.Parcel // oldest first; never empty
 	open     map[uint64]int              // pending shares by serial
@@ -53,29 +53,29 @@ type session struct {
 }
 
 // Used reports whether the partition has ever decided a transaction.
-func (o *Outbox) Used() bool { return o.serial != 0 }
+func (q *RelayQueue) Used() bool { return q.serial != 0 }
 
 // Len is the number of transactions with a pending share.
-func (o *Outbox) Len() int { return len(o.open) }
+func (q *RelayQueue) Len() int { return len(q.open) }
 
 // Bytes is the Cost of all pending shares.
-func (o *Outbox) Bytes() int64 { return o.bytes }
+func (q *RelayQueue) Bytes() int64 { return q.bytes }
 
 // Sessions is the number of sessions that are remembered.
-func (o *Outbox) Sessions() int { return len(o.sessions) }
+func (q *RelayQueue) Sessions() int { return len(q.sessions) }
 
 // Pending reports whether a transaction has a pending share.
-func (o *Outbox) Pending(serial uint64) bool { return o.open[serial] > 0 }
+func (q *RelayQueue) Pending(serial uint64) bool { return q.open[serial] > 0 }
 
 // Has reports whether a target has a pending share.
-func (o *Outbox) Has(to txn.Target) bool { return len(o.byTarget[to]) > 0 }
+func (q *RelayQueue) Has(to txn.Target) bool { return len(q.byTarget[to]) > 0 }
 
 // Serials returns the transactions with a pending share.
-func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
+func (q *RelayQueue) Serials() []uint64 { return slices.Collect(maps.Keys(q.open)) }
 
 // Ends reports whether a TXN_END record of a producer is on its way to a partition.
-func (o *Outbox) Ends(producer txn.Producer, to txn.Target) bool {
-	for _, p := range o.byTarget[to] {
+func (q *RelayQueue) Ends(producer txn.Producer, to txn.Target) bool {
+	for _, p := range q.byTarget[to] {
 		var end txn.End
 		f := protocol.Frame(p.Frames)
 		if f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Producer == producer {
@@ -86,8 +86,8 @@ func (o *Outbox) Ends(producer txn.Producer, to txn.Target) bool {
 }
 
 // Commits returns the serials of the pending TXN_END records that commit a transaction of one of the producers.
-func (o *Outbox) Commits(producerIDs ...uint64) (serials []uint64) {
-	for _, parcels := range o.byTarget {
+func (q *RelayQueue) Commits(producerIDs ...uint64) (serials []uint64) {
+	for _, parcels := range q.byTarget {
 		for _, p := range parcels {
 			var end txn.End
 			f := protocol.Frame(p.Frames)
@@ -102,7 +102,7 @@ func (o *Outbox) Commits(producerIDs ...uint64) (serials []uint64) {
 }
 
 // Targets yields the targets with a pending share.
-func (o *Outbox) Targets() iter.Seq[txn.Target] { return maps.Keys(o.byTarget) }
+func (q *RelayQueue) Targets() iter.Seq[txn.Target] { return maps.Keys(q.byTarget) }
 
 // Cost is what shares count toward MaxPending.
 func Cost(shares []txn.Share) (n int64) {
@@ -115,8 +115,8 @@ func Cost(shares []txn.Share) (n int64) {
 // Repeats returns the serial of the transaction that m repeats, or 0 if m is new.
 //
 // Errors: OutOfSequence if the session has gone on since.
-func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
-	switch s, known := o.sessions[m.Session]; {
+func (q *RelayQueue) Repeats(m *txn.Request) (serial uint64, err error) {
+	switch s, known := q.sessions[m.Session]; {
 	case !known || m.Sequence > s.sequence:
 		return 0, nil
 	case m.Sequence == s.sequence:
@@ -127,91 +127,92 @@ func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
 
 // NextSerial returns the serial for a new transaction. A serial is at least the time, so serials keep rising even after
 // a repair has removed the source's records, and targets do not take new shares for old ones.
-func (o *Outbox) NextSerial(now int64) uint64 { return max(o.serial+1, uint64(max(now, 0))) }
+func (q *RelayQueue) NextSerial(now int64) uint64 { return max(q.serial+1, uint64(max(now, 0))) }
 
-// Admit checks that the outbox has room for the transaction m, in bytes of pending shares and in sessions, and returns
-// the serial for it. An empty outbox takes a transaction of any size, because waiting could not make more room.
+// Admit checks that the relay queue has room for the transaction m, in bytes of pending shares and in sessions, and
+// returns the serial for it. An empty relay queue takes a transaction of any size, because waiting could not make more
+// room.
 //
 // Errors: Throttled.
-func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
-	if total := o.bytes + Cost(m.Shares); total > MaxPending && o.Len() > 0 {
+func (q *RelayQueue) Admit(m *txn.Request, now int64) (serial uint64, err error) {
+	if total := q.bytes + Cost(m.Shares); total > MaxPending && q.Len() > 0 {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: MaxPending, Setting: "transaction_pending"}
 	}
-	o.sweep(now)
-	if _, known := o.sessions[m.Session]; !known && m.Session != 0 && len(o.sessions) >= MaxSessions {
+	q.sweep(now)
+	if _, known := q.sessions[m.Session]; !known && m.Session != 0 && len(q.sessions) >= MaxSessions {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "recent transaction sessions of the partition", Actual: MaxSessions + 1, Limit: MaxSessions,
 			Setting: "transaction_sessions", Hint: "reuse producers instead of creating new ones"}
 	}
-	return o.NextSerial(now), nil
+	return q.NextSerial(now), nil
 }
 
 // sweep forgets the sessions that have been idle for so long that they can no longer repeat a transaction. It does so
 // at most once a minute, and only if there are more than keptSessions. It first corrects their times for a jump of the
 // clock.
-func (o *Outbox) sweep(now int64) {
-	o.followClock(now)
-	if len(o.sessions) <= keptSessions || now >= o.swept && now-o.swept < int64(time.Minute) {
+func (q *RelayQueue) sweep(now int64) {
+	q.followClock(now)
+	if len(q.sessions) <= keptSessions || now >= q.swept && now-q.swept < int64(time.Minute) {
 		return
 	}
-	o.swept = now
-	maps.DeleteFunc(o.sessions, func(_ uint64, s session) bool { return now-s.at > int64(sessionMemory) })
+	q.swept = now
+	maps.DeleteFunc(q.sessions, func(_ uint64, s session) bool { return now-s.at > int64(sessionMemory) })
 }
 
 // followClock moves the times of the sessions along with a jump of the clock, so that a jump ahead does not make them
 // look idle and be forgotten while a repeat can still come. A long pause cannot be told from such a jump, so it ages
 // them by MaxRetry at most, which sessionMemory has to spare.
-func (o *Outbox) followClock(now int64) {
-	step := now - o.last
-	o.last = now
+func (q *RelayQueue) followClock(now int64) {
+	step := now - q.last
+	q.last = now
 	if time.Duration(step).Abs() <= txn.MaxRetry {
 		return
 	}
 	if step > 0 {
 		step -= int64(txn.MaxRetry)
 	}
-	for id, s := range o.sessions {
+	for id, s := range q.sessions {
 		s.at += step
-		o.sessions[id] = s
+		q.sessions[id] = s
 	}
 }
 
 // Add enters a TXN record that was appended at the given time: its shares become pending for their targets, and it
 // becomes the last transaction of its session.
-func (o *Outbox) Add(r *txn.Record, at int64) {
-	o.serial = r.Serial
-	o.sweep(at)
-	o.remember(r.Session, session{r.Sequence, r.Serial, at})
+func (q *RelayQueue) Add(r *txn.Record, at int64) {
+	q.serial = r.Serial
+	q.sweep(at)
+	q.remember(r.Session, session{r.Sequence, r.Serial, at})
 	for i := range r.Shares {
-		o.push(r.Shares[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Shares[i].Frames})
+		q.push(r.Shares[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Shares[i].Frames})
 	}
 }
 
 // remember records the last transaction of a client's session, so that a repeat of it is recognized. The session 0 is
 // none.
-func (o *Outbox) remember(id uint64, s session) {
+func (q *RelayQueue) remember(id uint64, s session) {
 	if id == 0 {
 		return
 	}
-	if o.sessions == nil {
-		o.sessions = make(map[uint64]session)
+	if q.sessions == nil {
+		q.sessions = make(map[uint64]session)
 	}
-	o.sessions[id], o.last = s, max(o.last, s.at)
+	q.sessions[id], q.last = s, max(q.last, s.at)
 }
 
 // push queues a copy of a transaction's share for its target.
-func (o *Outbox) push(to txn.Target, p txn.Parcel) {
-	if o.byTarget == nil {
-		o.byTarget, o.open = make(map[txn.Target][]txn.Parcel), make(map[uint64]int)
+func (q *RelayQueue) push(to txn.Target, p txn.Parcel) {
+	if q.byTarget == nil {
+		q.byTarget, q.open = make(map[txn.Target][]txn.Parcel), make(map[uint64]int)
 	}
-	o.byTarget[to] = append(o.byTarget[to], txn.Parcel{Serial: p.Serial, Frames: bytes.Clone(p.Frames)})
-	o.open[p.Serial]++
-	o.bytes += int64(len(p.Frames)) + shareOverhead
+	q.byTarget[to] = append(q.byTarget[to], txn.Parcel{Serial: p.Serial, Frames: bytes.Clone(p.Frames)})
+	q.open[p.Serial]++
+	q.bytes += int64(len(p.Frames)) + shareOverhead
 }
 
 // Next returns the oldest pending shares of a target, up to about MaxBytes. Their frames must not be modified.
-func (o *Outbox) Next(to txn.Target) []txn.Parcel {
-	parcels := o.byTarget[to]
+func (q *RelayQueue) Next(to txn.Target) []txn.Parcel {
+	parcels := q.byTarget[to]
 	n, size := 0, 0
 	for ; n < len(parcels) && size < txn.MaxBytes; n++ {
 		size += len(parcels[n].Frames)
@@ -220,26 +221,26 @@ func (o *Outbox) Next(to txn.Target) []txn.Parcel {
 }
 
 // Finish removes the pending shares that a target has confirmed: those for d.Target up to the serial d.Serial.
-func (o *Outbox) Finish(d txn.Done) {
-	parcels := o.byTarget[d.Target]
+func (q *RelayQueue) Finish(d txn.Done) {
+	parcels := q.byTarget[d.Target]
 	for ; len(parcels) > 0 && parcels[0].Serial <= d.Serial; parcels = parcels[1:] {
 		serial := parcels[0].Serial
-		if o.open[serial]--; o.open[serial] == 0 {
-			delete(o.open, serial)
+		if q.open[serial]--; q.open[serial] == 0 {
+			delete(q.open, serial)
 		}
-		o.bytes -= int64(len(parcels[0].Frames)) + shareOverhead
+		q.bytes -= int64(len(parcels[0].Frames)) + shareOverhead
 		parcels[0] = txn.Parcel{}
 	}
 	if len(parcels) == 0 {
-		delete(o.byTarget, d.Target)
+		delete(q.byTarget, d.Target)
 	} else {
-		o.byTarget[d.Target] = parcels
+		q.byTarget[d.Target] = parcels
 	}
 }
 
 // Replay enters a frame of the log of the topic with the id self. Shares that another topic decided are left out: the
 // log is then a restored copy, and relaying them under its id would repeat them.
-func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
+func (q *RelayQueue) Replay(f protocol.Frame, self uint64) error {
 	switch f.Opcode() {
 	case protocol.ControlTxn:
 		var r txn.Record
@@ -249,9 +250,9 @@ func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
 		if r.Source != self {
 			r.Shares = nil
 		}
-		o.Add(&r, int64(f.Header().Timestamp()))
+		q.Add(&r, int64(f.Header().Timestamp()))
 	case protocol.ControlTxnDone:
-		return txn.DecodeDone(f.Body(), o.Finish)
+		return txn.DecodeDone(f.Body(), q.Finish)
 	}
 	return nil
 }
@@ -262,16 +263,16 @@ func (o *Outbox) Replay(f protocol.Frame, self uint64) error {
 //	self u64 | serial u64 | count u32 | count × ( session u64 | sequence u64 | serial u64 | at i64 ) |
 //	count u32 | count × ( target | count u32 | count × ( serial u64 | size u32 | frames ) ) |
 //	count u32 | count × ( topic u64 | partition u32 | serial u64 | frames u32 )
-func AppendSnapshot(dst []byte, self uint64, o *Outbox, m *Marks) []byte {
-	if !o.Used() && m.Len() == 0 {
+func AppendSnapshot(dst []byte, self uint64, q *RelayQueue, m *Marks) []byte {
+	if !q.Used() && m.Len() == 0 {
 		return dst
 	}
-	dst = txn.AppendU32(txn.AppendU64(dst, self, o.serial), uint32(len(o.sessions)))
-	for id, s := range o.sessions {
+	dst = txn.AppendU32(txn.AppendU64(dst, self, q.serial), uint32(len(q.sessions)))
+	for id, s := range q.sessions {
 		dst = txn.AppendU64(dst, id, s.sequence, s.serial, uint64(s.at))
 	}
-	dst = txn.AppendU32(dst, uint32(len(o.byTarget)))
-	for to, parcels := range o.byTarget {
+	dst = txn.AppendU32(dst, uint32(len(q.byTarget)))
+	for to, parcels := range q.byTarget {
 		dst = txn.AppendParcels(txn.AppendTarget(dst, to), parcels)
 	}
 	dst = txn.AppendU32(dst, uint32(len(m.at)))
@@ -282,23 +283,23 @@ func AppendSnapshot(dst []byte, self uint64, o *Outbox, m *Marks) []byte {
 }
 
 // Restore reads what AppendSnapshot appended. As Replay, it leaves out the shares of another topic.
-func Restore(src []byte, self uint64) (o Outbox, m Marks, err error) {
+func Restore(src []byte, self uint64) (q RelayQueue, m Marks, err error) {
 	r := protocol.FieldsOf(src)
 	own := r.U64() == self
-	o.serial = r.U64()
+	q.serial = r.U64()
 	for range r.Count(math.MaxInt32, 32) {
-		o.remember(r.U64(), session{r.U64(), r.U64(), int64(r.U64())})
+		q.remember(r.U64(), session{r.U64(), r.U64(), int64(r.U64())})
 	}
 	for range r.Count(math.MaxInt32, txn.MinTarget+4) {
 		to := txn.ReadTarget(&r)
 		for _, p := range txn.ReadParcels(&r) {
 			if own {
-				o.push(to, p)
+				q.push(to, p)
 			}
 		}
 	}
 	for range r.Count(math.MaxInt32, 24) {
 		m.set(txn.Source{Topic: r.U64(), Partition: r.U32()}, mark{r.U64(), r.U32()})
 	}
-	return o, m, r.Done("checkpoint of transactions")
+	return q, m, r.Done("checkpoint of transactions")
 }

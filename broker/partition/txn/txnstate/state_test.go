@@ -50,7 +50,7 @@ func TestTargetStoresEachFrameOnceWhereverAppendsAreCut(t *testing.T) {
 				for _, f := range log {
 					require.NoError(t, m.Replay(f))
 				}
-				_, m, err := Restore(AppendSnapshot(nil, 1, &Outbox{serial: 1}, &m), 1)
+				_, m, err := Restore(AppendSnapshot(nil, 1, &RelayQueue{serial: 1}, &m), 1)
 				require.NoError(t, err)
 				run, err := m.Missing(d)
 				require.NoError(t, err)
@@ -71,7 +71,7 @@ func TestTargetStoresEachFrameOnceWhereverAppendsAreCut(t *testing.T) {
 	}
 }
 
-func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
+func TestRelayQueueIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 	other := txn.Target{Topic: "other", ID: 8, Partition: 3}
 	done, _ := txn.AppendDone(nil, []txn.Done{{Target: out, Serial: 10}})
 	log := []protocol.Frame{
@@ -79,7 +79,7 @@ func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 		(&txn.Record{Source: 1, Serial: 11, Session: 4, Sequence: 2, Shares: []txn.Share{{Target: out, Frames: frames(t, "c")}}}).Frame(),
 		done,
 	}
-	var replayed, copied Outbox
+	var replayed, copied RelayQueue
 	for _, f := range log {
 		_, err := protocol.CheckStored(f, protocol.MaxDataFrame)
 		require.NoError(t, err)
@@ -106,8 +106,8 @@ func TestOutboxIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 	require.Zero(t, o.Bytes())
 }
 
-func TestOutboxBounds(t *testing.T) {
-	var o Outbox
+func TestRelayQueueBounds(t *testing.T) {
+	var o RelayQueue
 	big := txn.Request{Shares: []txn.Share{{Target: out, Frames: make([]byte, MaxPending/2)}}}
 	o.Add(&txn.Record{Serial: 1, Shares: big.Shares}, 0)
 	_, err := o.Admit(&big, 0)
@@ -138,14 +138,14 @@ func TestClockStepForgetsNoRecentSession(t *testing.T) {
 		"behind and corrected": {start, start - step, start},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var before Outbox
+			var before RelayQueue
 			const sessions = 4 * keptSessions
 			for id := range uint64(sessions) {
 				before.Add(&txn.Record{Serial: 1 + id, Session: 1 + id}, times[2*id/sessions])
 			}
 			restored, _, err := Restore(AppendSnapshot(nil, 1, &before, new(Marks)), 1)
 			require.NoError(t, err)
-			for _, o := range []*Outbox{&before, &restored} {
+			for _, o := range []*RelayQueue{&before, &restored} {
 				remembered := func(after time.Duration) int {
 					_, err := o.Admit(new(txn.Request), times[2]+int64(after))
 					require.NoError(t, err)
