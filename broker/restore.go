@@ -18,7 +18,7 @@ import (
 
 // This file makes a staged topic one of the broker's. See docs/design/backups.md#restoring-a-topic.
 
-// CheckRestore refuses a restore that cannot succeed, before its archive is read: for a bad name or setting, a name
+// CheckRestore refuses a restore that cannot succeed, before its backup file is read: for a bad name or setting, a name
 // that is taken, or an upgrade that is not complete.
 func (b *Broker) CheckRestore(ctx context.Context, r *clusterapi.Restore) error {
 	if err := cmp.Or(protocol.ValidClientTopic(r.Name), protocol.ValidClientTopic(r.Source), r.Settings.Check()); err != nil {

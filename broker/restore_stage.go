@@ -49,15 +49,15 @@ func (s *stagedTopic) note(format string, args ...any) {
 	s.result.Notes = append(s.result.Notes, fmt.Sprintf(format, args...))
 }
 
-// stage unpacks the topic from the archive into a data directory of its own. It opens that with a temporary broker, to
-// end open transactions and apply the requested settings. Finally it adapts the logs' saved state to the topic's new
+// stage unpacks the topic from the backup file into a data directory of its own. It opens that with a temporary broker,
+// to end open transactions and apply the requested settings. Finally it adapts the logs' saved state to the topic's new
 // name and ID.
 func (s *stagedTopic) stage(ctx context.Context) error {
 	b := s.broker
-	// Unpack the archive through the plain file system, because that of the store would spend the reserved disk space.
+	// Unpack the backup file through the plain file system, because that of the store would spend the reserved disk space.
 	disk := b.options.FS
-	got, err := backupfile.Unpack(ctx, s.Archive, disk, s.root, backupfile.Options{Only: []string{s.Source}, Room: backupfile.RoomOn(disk),
-		Accept: b.acceptArchive, Now: func() time.Time { return time.Unix(0, b.Now()) }})
+	got, err := backupfile.Unpack(ctx, s.File, disk, s.root, backupfile.Options{Only: []string{s.Source}, Room: backupfile.RoomOn(disk),
+		Accept: b.acceptBackupFile, Now: func() time.Time { return time.Unix(0, b.Now()) }})
 	switch {
 	case errors.As(err, new(backupfile.DeclaredDamage)):
 		return &protocol.Error{Code: protocol.Corrupt, Detail: err.Error(),
@@ -109,11 +109,11 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	return nil
 }
 
-// acceptArchive refuses to restore a backup that was made at a higher feature level than this broker may use yet. A
+// acceptBackupFile refuses to restore a backup that was made at a higher feature level than this broker may use yet. A
 // node that is not upgraded, or the release at which upgrade.hold keeps the broker, might be unable to read its data. A
 // backup from a later release passes here once the upgrade is complete, and is then judged by the versions of its
 // formats.
-func (b *Broker) acceptArchive(head backupfile.Head) error {
+func (b *Broker) acceptBackupFile(head backupfile.Head) error {
 	err := b.RequireLevel(min(head.Level, meta.CurrentLevel))
 	if err == nil {
 		return nil
@@ -196,7 +196,8 @@ func (s *stagedTopic) redirectDeadLetters(ctx context.Context, t *Topic) error {
 
 // noteDeadLetters adds notes for the operator about the dead-letter topics of the restored queues. If the topic gets a
 // new name, one says where its dead letters go. Another names the dead-letter topics that the broker lacks but the
-// archive has, which must be restored before a new dead letter creates them. others are the archive's other topics.
+// backup file has, which must be restored before a new dead letter creates them. others are the backup file's other
+// topics.
 func (s *stagedTopic) noteDeadLetters(others []string) {
 	var missing, all []string
 	for _, sub := range s.topic.Subscriptions {

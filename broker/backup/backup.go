@@ -29,13 +29,13 @@ func (o *Options) copiesUsers() bool { return !o.NoUsers && len(o.Topics) == 0 }
 // handOverTime is how long a leader gets to hand over a damaged replica.
 const handOverTime = 2 * time.Second
 
-// Archive writes a backup to a file, or to standard output for -.
+// ToFile writes a backup to a file, or to standard output for -.
 //
 // If a leader's replica turns out to be damaged, its node hands the partition to another replica, so the backup waits
 // briefly and starts once more. A pipe or standard output cannot be rewritten, so the user is told to run the backup
 // again instead.
-func Archive(ctx context.Context, env Env, from Source, file string, o Options) (*Report, error) {
-	report, err := archiveOnce(ctx, env, from, file, o)
+func ToFile(ctx context.Context, env Env, from Source, file string, o Options) (*Report, error) {
+	report, err := toFileOnce(ctx, env, from, file, o)
 	if !errors.Is(err, errRebuilding) {
 		return report, err
 	}
@@ -47,13 +47,13 @@ func Archive(ctx context.Context, env Env, from Source, file string, o Options) 
 	if err := concurrent.Sleep(ctx, handOverTime); err != nil {
 		return nil, err
 	}
-	return archiveOnce(ctx, env, from, file, o)
+	return toFileOnce(ctx, env, from, file, o)
 }
 
-// archiveOnce makes a cut, and copies it to a file. The report's notes tell the operator what the archive lacks, or
+// toFileOnce makes a cut, and copies it to a file. The report's notes tell the operator what the backup file lacks, or
 // holds that is secret. In a cluster, any damage is reported to the node that has the file, so that it can rebuild its
 // replica, whether the damage stopped the copy or was allowed.
-func archiveOnce(ctx context.Context, env Env, from Source, file string, o Options) (_ *Report, err error) {
+func toFileOnce(ctx context.Context, env Env, from Source, file string, o Options) (_ *Report, err error) {
 	m, err := from.cut(ctx, nil)
 	if err != nil {
 		return nil, err

@@ -192,7 +192,7 @@ func TestABackupHasTheUsersUnlessTheyAreLeftOut(t *testing.T) {
 	want, err := g.Table().Encode()
 	require.NoError(t, err)
 
-	// The archive goes to a file that a shell has made readable for everyone.
+	// The backup file goes to a file that a shell has made readable for everyone.
 	file, to := filepath.Join(t.TempDir(), "b.tar"), filepath.Join(t.TempDir(), "restored")
 	out, err := os.Create(file)
 	require.NoError(t, err)

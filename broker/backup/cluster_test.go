@@ -50,10 +50,10 @@ func (a hookedAsker) Ask(ctx context.Context, op protocol.Opcode, key string, as
 func backUpCluster(t *testing.T, cl *client.Client, file string, o Options, afterCut func()) (*Report, error) {
 	a := hookedAsker{cl, make(chan func(), 1)}
 	a.before <- afterCut
-	return archiveCluster(t.Context(), a, file, o)
+	return clusterToFile(t.Context(), a, file, o)
 }
 
-// clusterFrom restores an archive, verifies it, and makes it a cluster of three.
+// clusterFrom restores a backup file, verifies it, and makes it a cluster of three.
 func clusterFrom(t *testing.T, file string) *clustertest.Cluster {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "restored")

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
-// copier writes the files of a snapshot into an archive, and verifies them on the way.
+// copier writes the files of a snapshot into a backup file, and verifies them on the way.
 //
 // A log consists of segment files, which hold checksummed frames (batches of records). A sealed segment is complete;
 // the last one is active, and the broker may be appending to it. The cut is the moment as of which the backup is made.
@@ -63,7 +63,7 @@ func (r *Report) note(format string, args ...any) {
 }
 
 // damaged handles damage that the copy has found. Normally it returns the damage as an error, which stops the backup.
-// With --allow-damage it records the damage in the report and in the archive's list of contents, and returns nil.
+// With --allow-damage it records the damage in the report and in the backup file's list of contents, and returns nil.
 //
 // Errors: the damage, unless it is allowed.
 func (c *copier) damaged(d Damage) error {
@@ -75,8 +75,8 @@ func (c *copier) damaged(d Damage) error {
 	return nil
 }
 
-// copy writes the whole archive: its head, the users if the snapshot has them, every topic with its partitions, and the
-// list of contents.
+// copy writes the whole backup file: its head, the users if the snapshot has them, every topic with its partitions, and
+// the list of contents.
 //
 // Errors: *Damage with the class Damaged, unless it is allowed; those of disk and writer; the context's.
 func (c *copier) copy(ctx context.Context) error {
@@ -266,7 +266,7 @@ func (c *copier) segment(ctx context.Context, p *partition, h *openFile, s *back
 func (c *copier) frames(ctx context.Context, name string, h *openFile, s *backupfile.Segment, size int64, raw bool) (*walk, error) {
 	k := newWalk(h.file, size, s)
 	defer k.w.Release()
-	if c.omitFrames { // the archive gets only an empty entry for the segment
+	if c.omitFrames { // the backup file gets only an empty entry for the segment
 		return k, c.verifyFrames(ctx, name, k)
 	}
 	if err := c.w.begin(name, size); err != nil {
@@ -304,7 +304,8 @@ func (c *copier) frames(ctx context.Context, name string, h *openFile, s *backup
 }
 
 // verifyFrames checks every frame of a segment that is already in the target directory, and then writes an empty
-// entry for it to the archive. The entry must come last, because the archive's reader moves the file when it sees it.
+// entry for it to the backup file. The entry must come last, because the backup file's reader moves the file when it
+// sees it.
 func (c *copier) verifyFrames(ctx context.Context, name string, k *walk) error {
 	for k.Pos < k.w.Size {
 		frame, damage, err := k.next()
@@ -392,7 +393,7 @@ const (
 )
 
 // activeSize finds how much of the active segment to copy: its complete frames up to the cut. It continues the walk k,
-// and syncs the frames, so that the archive holds nothing that the source could still lose.
+// and syncs the frames, so that the backup file holds nothing that the source could still lose.
 //
 // An invalid frame may be an append in progress, so it is read again a few times. If it stays invalid, classifyBadFrame
 // decides whether the log ends there or is damaged.

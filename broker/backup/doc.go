@@ -1,6 +1,6 @@
-// Package backup makes a consistent archive of a data directory while its broker runs, and restores it.
+// Package backup makes a consistent backup file of a data directory while its broker runs, and restores it.
 //
-// # The archive
+// # The backup file
 //
 // It is a tar file of regular files, in this order:
 //
@@ -14,24 +14,25 @@
 //	millrace-contents                    JSON, a line each: every file with its size and SHA-256, every
 //	                                     partition with its range, all damage, and at last the totals
 //
-// LOCK and NODE are left out, so a restored directory gets a new identity. An archive may have ACCESS after its first
-// entry. The nodes of a cluster make its cut, and a virtualTree presents their files as one stopped broker's.
+// LOCK and NODE are left out, so a restored directory gets a new identity. A backup file may have ACCESS after its
+// first entry. The nodes of a cluster make its cut, and a virtualTree presents their files as one stopped broker's.
 //
 // # The cut
 //
-// The archive holds the frames that every log had at one moment, the cut, as if the broker had stopped then. It has a
-// dead letter if it has the settlement of its source, and a redriven message if it has the settlement of its dead
+// The backup file holds the frames that every log had at one moment, the cut, as if the broker had stopped then. It has
+// a dead letter if it has the settlement of its source, and a redriven message if it has the settlement of its dead
 // letter. The files are opened before the cut and kept open, so retention and compaction cannot remove them:
 //
 //	sweep 1  every manifest is read, the files that it names are opened
 //	sweep n  again, for what is new: topics, partitions, logs that began a segment. When nothing is,
 //	         the cut is the time at which this sweep began
-//	journal  it is read into memory and laid over the last segments; the archive has no journal
+//	journal  it is read into memory and laid over the last segments; the backup file has no journal
 //	copy     sealed segments whole; of the last one the frames with a time at or before the cut
 //
 // # Continuous backups
 //
 // A follower repeats the cut, and an increment stores the frames that its chain lacks (see broker/backup/backupstore).
-// A restore shows a point as a virtualTree, and makes an archive of it while that is unpacked. A restore into a directory
-// downloads the logs there first, so they are verified in place and moved instead of passing through the archive.
+// A restore shows a point as a virtualTree, and makes a backup file of it while that is unpacked. A restore into a
+// directory downloads the logs there first, so they are verified in place and moved instead of passing through the
+// backup file.
 package backup

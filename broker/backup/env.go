@@ -15,7 +15,7 @@ type Env struct {
 	Now     func() time.Time
 	Connect func(ctx context.Context) (*client.Client, error) // to the broker or cluster
 
-	// Stdin and Stdout are the archive with the name -.
+	// Stdin and Stdout are the backup file with the name -.
 	Stdin  io.Reader
 	Stdout io.Writer
 

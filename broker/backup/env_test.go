@@ -38,14 +38,14 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) cutter 
 	}
 }
 
-// archiveCluster writes a backup of the cluster that cl leads to.
-func archiveCluster(ctx context.Context, cl rpc.Asker, file string, o Options) (*Report, error) {
+// clusterToFile writes a backup of the cluster that cl leads to.
+func clusterToFile(ctx context.Context, cl rpc.Asker, file string, o Options) (*Report, error) {
 	s := &clusterSource{reader: cl, topics: o.Topics, users: o.copiesUsers(), once: true, now: time.Now}
-	return Archive(ctx, quiet(), Source{cut: s.cut}, file, o)
+	return ToFile(ctx, quiet(), Source{cut: s.cut}, file, o)
 }
 
-// archiveSurvivor writes a backup of a member's disk.
-func archiveSurvivor(ctx context.Context, disk vfs.FS, file string) (*Report, error) {
+// survivorToFile writes a backup of a member's disk.
+func survivorToFile(ctx context.Context, disk vfs.FS, file string) (*Report, error) {
 	o := Options{Survivor: true}
-	return Archive(backupfile.WithMount(ctx, "data", disk), quiet(), FromDirectory(quiet(), "data", o), file, o)
+	return ToFile(backupfile.WithMount(ctx, "data", disk), quiet(), FromDirectory(quiet(), "data", o), file, o)
 }

@@ -47,7 +47,7 @@ func TestRestoreFlushesWhatItWrites(t *testing.T) {
 	}
 }
 
-// An archive must hold nothing that a power cut could remove from its source, which would then reuse the offsets.
+// A backup file must hold nothing that a power cut could remove from its source, which would then reuse the offsets.
 func TestBackupFlushesTheLastSegmentOfItsSource(t *testing.T) {
 	for name, change := range map[string]func([]byte){
 		"sound":     func([]byte) {},
@@ -129,7 +129,7 @@ func TestCopiesOfARestoredTopicAreDurableBeforeTheCommit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})
 		commit := s.prepared(s.cl, s.deleted(1), "copy")
-		for _, n := range s.cluster.Nodes[1:] { // the first one has unpacked the archive
+		for _, n := range s.cluster.Nodes[1:] { // the first one has unpacked the backup file
 			disktest.RequireDurable(t, n.Disk, backupfile.SeedRoot)
 		}
 		require.NoError(t, commit(s.cl))

@@ -25,13 +25,13 @@ import (
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
-// piece is an entry of a test archive.
+// piece is an entry of a test backup file.
 type piece struct {
 	tar.Header
 	body []byte
 }
 
-// pieces returns the entries of an archive.
+// pieces returns the entries of a backup file.
 func pieces(t testing.TB, archive []byte) (list []piece) {
 	t.Helper()
 	r := tar.NewReader(bytes.NewReader(archive))
@@ -47,8 +47,8 @@ func pieces(t testing.TB, archive []byte) (list []piece) {
 	}
 }
 
-// packed builds an archive. With told, its contents list matches the pieces, so that only the injected defect can cause
-// a refusal.
+// packed builds a backup file. With told, its contents list matches the pieces, so that only the injected defect can
+// cause a refusal.
 func packed(t testing.TB, list []piece, told bool) []byte {
 	t.Helper()
 	var out, contents bytes.Buffer
@@ -90,7 +90,7 @@ func packed(t testing.TB, list []piece, told bool) []byte {
 	return out.Bytes()
 }
 
-// sound returns a valid archive.
+// sound returns a valid backup file.
 func sound(t *testing.T) []byte {
 	t.Helper()
 	l := startLog(t)
@@ -115,7 +115,7 @@ func at(t *testing.T, list []piece, suffix string) int {
 
 const someTopic = "topics/t.00000000000000aa/"
 
-// hostile describes a corruption of an archive and the expected error.
+// hostile describes a corruption of a backup file and the expected error.
 var hostile = map[string]struct {
 	say    string
 	change func(t *testing.T, list []piece) []piece
@@ -205,7 +205,7 @@ func TestHostileArchivesAreRefusedAndLeaveNothing(t *testing.T) {
 	require.Equal(t, whole, packed(t, list, false), "the tests make archives as backup does")
 }
 
-// refusedWith restores an archive, which must be refused: into a new directory, and into an empty one.
+// refusedWith restores a backup file, which must be refused: into a new directory, and into an empty one.
 func refusedWith(t *testing.T, say string, archive []byte) {
 	t.Helper()
 	top := t.TempDir()

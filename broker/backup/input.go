@@ -10,31 +10,31 @@ import (
 	"github.com/millrace-mq/millrace/broker/backup/backupstore"
 )
 
-// input is an archive that is being restored.
+// input is a backup file that is being restored.
 type input struct {
 	io.Reader
 	size   int64  // 0 = unknown
 	point  string // of a store
 	notes  []string
-	stored *pointArchive // the Reader, if it comes from a store
+	stored *pointReader // the Reader, if it comes from a store
 
 	// finish releases it, and completes notes. It takes the restore's error, and returns that or its cause.
 	finish func(error) error
 }
 
-// IsStore reports whether a backup's name is that of a store, which is a directory or a URL, and not of an archive.
+// IsStore reports whether a backup's name is that of a store, which is a directory or a URL, and not of a backup file.
 func IsStore(name string) bool {
 	info, err := os.Stat(name)
 	return backupstore.IsURL(name) || name != "-" && err == nil && info.IsDir()
 }
 
-// openInput opens what a restore reads: an archive file, standard input for -, or a point of a store. The options that
-// select a point are an error for an archive.
+// openInput opens what a restore reads: a backup file, standard input for -, or a point of a store. The options that
+// select a point are an error for a backup file.
 func openInput(ctx context.Context, env Env, name string, topics []string, o PointOptions) (*input, error) {
 	if IsStore(name) {
 		return openPoint(ctx, env, name, topics, o)
 	}
-	from, size, err := openArchive(env, name)
+	from, size, err := openBackupFile(env, name)
 	if err != nil {
 		return nil, err
 	}
@@ -48,8 +48,8 @@ func openInput(ctx context.Context, env Env, name string, topics []string, o Poi
 	return &input{Reader: from, size: size, finish: finish}, nil
 }
 
-// openArchive opens a file, or standard input for -. The size is 0 if it is unknown.
-func openArchive(env Env, name string) (from io.ReadCloser, size int64, err error) {
+// openBackupFile opens a file, or standard input for -. The size is 0 if it is unknown.
+func openBackupFile(env Env, name string) (from io.ReadCloser, size int64, err error) {
 	if name == "-" {
 		return io.NopCloser(env.Stdin), 0, nil
 	}

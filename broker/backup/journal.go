@@ -49,7 +49,7 @@ func (s *snapshot) addJournal() error {
 			}
 		}
 	}
-	// Sync the journal's files, because the archive must hold nothing that the source could still lose.
+	// Sync the journal's files, because the backup file must hold nothing that the source could still lose.
 	for _, name := range redo.Names {
 		f, err := s.tree.Open(name)
 		if err == nil {

@@ -18,8 +18,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// An archive carries the level of its source, so that upgrade.hold cannot promise a rollback for restored data that has
-// none. The level is read after the cut, because a broker records it before using it. In doubt it is the current one.
+// A backup file carries the level of its source, so that upgrade.hold cannot promise a rollback for restored data that
+// has none. The level is read after the cut, because a broker records it before using it. In doubt it is the current
+// one.
 
 // levelOfDirectory returns the upgrade level of a data directory, which tells the oldest release that can read its
 // data. If the NODE file cannot be read, it assumes the current level, so that the backup promises no rollback.
@@ -98,8 +99,8 @@ func levelOfStatus(s *adminwire.Status) meta.Level {
 	return previous.Level
 }
 
-// passOnLevel records an archive's level in the locked directory into which it is restored, so that the broker knows to
-// which release the data can return. It refuses an existing directory with a lower level, which would lose its
+// passOnLevel records a backup file's level in the locked directory into which it is restored, so that the broker knows
+// to which release the data can return. It refuses an existing directory with a lower level, which would lose its
 // rollback. Every directory gets at least meta.BaseLevel, because this build has written to the restored logs.
 func passOnLevel(tree vfs.FS, level meta.Level) error {
 	n, err := nodefile.Read(tree)

@@ -138,7 +138,7 @@ func TestAnArchiveOfTheCurrentLevelIsRefusedBeforeItsFilesAreRead(t *testing.T) 
 	}
 }
 
-// Release 0.10.0 accepts an archive of any level, but no format after BaseFormat.
+// Release 0.10.0 accepts a backup file of any level, but no format after BaseFormat.
 func TestOnlyBackupsOfTheCurrentLevelHaveAFormatThatTheReleaseRefuses(t *testing.T) {
 	headOf := func(t *testing.T, archive []byte) (head backupfile.Head) {
 		require.NoError(t, json.Unmarshal(pieces(t, archive)[0].body, &head))
@@ -183,7 +183,7 @@ func TestOnlyBackupsOfTheCurrentLevelHaveAFormatThatTheReleaseRefuses(t *testing
 		require.NoError(t, s.cl.Close())
 		s.cluster.Nodes[0].Kill()
 		file := filepath.Join(t.TempDir(), "survivor.tar")
-		_, err := archiveSurvivor(t.Context(), s.cluster.Nodes[0].Disk, file)
+		_, err := survivorToFile(t.Context(), s.cluster.Nodes[0].Disk, file)
 		require.NoError(t, err)
 		archive, err := os.ReadFile(file)
 		require.NoError(t, err)
@@ -211,7 +211,7 @@ func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
 		made(t, s.cl, "orders", partitions(1))
 		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
 			wantWarning := failures == statusAttempts
-			report, err := archiveCluster(t.Context(), &statusFailures{raw.Of(s.cl), failures}, filepath.Join(t.TempDir(), "b.tar"), Options{})
+			report, err := clusterToFile(t.Context(), &statusFailures{raw.Of(s.cl), failures}, filepath.Join(t.TempDir(), "b.tar"), Options{})
 			require.NoError(t, err)
 			require.Equal(t, wantWarning, slices.Contains(report.Notes, levelAssumedWarning))
 

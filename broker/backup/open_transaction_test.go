@@ -50,7 +50,7 @@ func withOutcomes(t *testing.T, cl *client.Client) {
 	testenv.Sleep(time.Second)
 }
 
-// restoredOffline restores an archive into an empty directory, and calls check with a client of the result.
+// restoredOffline restores a backup file into an empty directory, and calls check with a client of the result.
 func restoredOffline(t *testing.T, archive []byte, o RestoreOptions, check func(*client.Client)) {
 	t.Helper()
 	disk := vfs.NewMem()
@@ -113,7 +113,7 @@ func TestRestoreTakesADecisionFromTheCoordinator(t *testing.T) {
 		blocked.Store(true)
 		require.NoError(t, tx.Commit(t.Context()))
 		file, store := filepath.Join(t.TempDir(), "orders.tar"), t.TempDir()
-		_, err := Archive(t.Context(), quiet(), Source{cut: directorySource(s.disks()[0], []string{"orders"}, time.Now)}, file, Options{})
+		_, err := ToFile(t.Context(), quiet(), Source{cut: directorySource(s.disks()[0], []string{"orders"}, time.Now)}, file, Options{})
 		require.NoError(t, err)
 		s.point(s.follower(store))
 		blocked.Store(false)
@@ -223,8 +223,8 @@ func TestProducerCannotCommitAcrossTheRestoreOfATopic(t *testing.T) {
 	})
 }
 
-// withoutCoordinators returns an archive of the topic orders, to whose three partitions the test has sent markers and
-// messages in the place of coordinators and producers.
+// withoutCoordinators returns a backup file of the topic orders, to whose three partitions the test has sent markers
+// and messages in the place of coordinators and producers.
 func withoutCoordinators(t *testing.T, fill func(mark func(n int, marker protocol.Frame), write func(n int, p txn.Producer, value string))) []byte {
 	disk := vfs.NewMem()
 	b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return time.Now().UnixNano() }})

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform"
 )
 
-// write calls work to write an archive to a file, or to standard output for -.
+// write calls work to write a backup file to a file, or to standard output for -.
 func write(env Env, file string, work func(io.Writer) error) error {
 	if file == "-" {
 		return toStdout(env, work)
@@ -20,8 +20,8 @@ func write(env Env, file string, work func(io.Writer) error) error {
 	return toFile(file, work)
 }
 
-// toStdout writes an archive to standard output, which must not be a terminal. A file that the shell has created is made
-// private first, like one that is named.
+// toStdout writes a backup file to standard output, which must not be a terminal. A file that the shell has created is
+// made private first, like one that is named.
 func toStdout(env Env, work func(io.Writer) error) error {
 	f, ok := display.Raw(env.Stdout).(*os.File)
 	if !ok {
@@ -40,8 +40,8 @@ func toStdout(env Env, work func(io.Writer) error) error {
 	return work(env.Stdout)
 }
 
-// toFile writes to a temporary file, syncs it and renames it to name, so that a failed backup leaves an earlier archive
-// intact. An existing named pipe or device is written to directly.
+// toFile writes to a temporary file, syncs it and renames it to name, so that a failed backup leaves an earlier backup
+// file intact. An existing named pipe or device is written to directly.
 func toFile(name string, work func(io.Writer) error) error {
 	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 		return toDevice(name, info.Mode(), work)

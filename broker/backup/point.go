@@ -85,7 +85,7 @@ func (o *PointOptions) query(topics []string, now time.Time) (q backupstore.Quer
 	return q, nil
 }
 
-// openPoint finds the point of a store that the options select, and presents it as an archive. If there is none, the
+// openPoint finds the point of a store that the options select, and presents it as a backup file. If there is none, the
 // error says which points exist.
 func openPoint(ctx context.Context, env Env, location string, topics []string, o PointOptions) (*input, error) {
 	q, err := o.query(topics, env.Now())
@@ -121,16 +121,16 @@ func openPoint(ctx context.Context, env Env, location string, topics []string, o
 		return nil, badAt(fmt.Errorf("%s is in the future", q.At.UTC().Format(time.RFC3339)))
 	}
 	env.Notice("using point %s", view.Point)
-	archive, err := newPointArchive(ctx, env, view, topics)
+	backupFile, err := newPointReader(ctx, env, view, topics)
 	if err != nil {
 		return nil, err
 	}
-	archive.store = store
-	archive.isNewest = o.At == "" && view.Skipped.Chain == 0
-	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: o.notes(view, topics, q.At, env.Now())}
+	backupFile.store = store
+	backupFile.isNewest = o.At == "" && view.Skipped.Chain == 0
+	in := &input{Reader: backupFile, stored: backupFile, size: backupFile.size, point: view.ID.String(), notes: o.notes(view, topics, q.At, env.Now())}
 	in.finish = func(err error) error {
-		err = archive.close(err)
-		in.notes = append(in.notes, archive.report.Notes...)
+		err = backupFile.close(err)
+		in.notes = append(in.notes, backupFile.report.Notes...)
 		return explain(err)
 	}
 	return in, nil

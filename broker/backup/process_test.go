@@ -61,7 +61,7 @@ func TestKilledBackupOrRestoreLeavesTargetUnchanged(t *testing.T) {
 	must(t, "backup", b.Dir(), file)
 	whole, err := os.ReadFile(file)
 	require.NoError(t, err)
-	// With half of the archive it cannot end, however late the kill comes.
+	// With half of the backup file it cannot end, however late the kill comes.
 	left = killed(t, whole[:len(whole)/2], filepath.Join(target, "restore-*.unfinished", "topics", "*", "0", "*.wal"), "restore", "-", target)
 	entries, err := os.ReadDir(target)
 	require.NoError(t, err)

@@ -25,7 +25,7 @@ type laterUsers struct {
 
 // newestUsers returns the users of the store's last intact point. It returns nil if that is not newer than the restored
 // point, or has no users that can be read. Damage is no error, because it is a reason to restore an earlier point.
-func (a *pointArchive) newestUsers(ctx context.Context) (*laterUsers, error) {
+func (a *pointReader) newestUsers(ctx context.Context) (*laterUsers, error) {
 	if a.isNewest || a.view.Files[guard.File] == nil {
 		return nil, nil
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // spreadIfShared returns a writer that flushes in steps if w is a file on the file system of dataDir, and otherwise w.
-// One flush of a whole archive would delay the broker's flushes for seconds.
+// One flush of a whole backup file would delay the broker's flushes for seconds.
 func spreadIfShared(w io.Writer, dataDir string) io.Writer {
 	f, isFile := display.Raw(w).(*os.File)
 	if !isFile {

@@ -127,7 +127,7 @@ func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte
 	return out.Bytes(), report, err
 }
 
-// unpack restores an archive into a tree in memory.
+// unpack restores a backup file into a tree in memory.
 func unpack(t *testing.T, archive []byte, allow bool) (*vfs.Mem, *Report, error) {
 	disk := vfs.NewMem()
 	r := restorer{tree: disk, stage: "stage"}

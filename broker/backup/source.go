@@ -89,7 +89,7 @@ func cutStandalone(ctx context.Context, tree vfs.FS, o Options, now func() time.
 	return s, nil
 }
 
-// nodeID returns the id of a data directory, which records an archive's origin. It is empty if it cannot be read.
+// nodeID returns the id of a data directory, which records a backup file's origin. It is empty if it cannot be read.
 func nodeID(tree vfs.FS) string {
 	node, err := nodefile.Read(tree)
 	if err != nil || node.ID == 0 {

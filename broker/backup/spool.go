@@ -21,7 +21,7 @@ const (
 // requests to the store. A continuous backup stores pieces of many files together, so downloading them all at once
 // needs far fewer. Without room for the file, it says so and lets the restore read from the store. The caller calls
 // remove after it has read the files.
-func (a *pointArchive) spool() (remove func(), err error) {
+func (a *pointReader) spool() (remove func(), err error) {
 	var download backupstore.Download
 	// The writers and readers below refer to this struct, so the file can be created later, once it is known to be
 	// needed.

@@ -32,7 +32,7 @@ const (
 // which unpacks it and moves it into place. After an interruption, a failed download or errExpiring it keeps the
 // directory, so that the next run can continue. After success, damage or a full disk it removes it. as is the new name of the only topic,
 // or empty.
-func (r *restorer) fromStore(ctx context.Context, a *pointArchive, dir, as string, finish func() error) error {
+func (r *restorer) fromStore(ctx context.Context, a *pointReader, dir, as string, finish func() error) error {
 	if err := r.tree.MkdirAll(downloadDir); err != nil {
 		return err
 	}
@@ -55,9 +55,9 @@ func (r *restorer) fromStore(ctx context.Context, a *pointArchive, dir, as strin
 }
 
 // download fetches the point's large files into downloadDir, keeping whatever an interrupted restore has already
-// fetched. The archive a then reads these local copies instead of the store. as is the new name of the only topic, or
-// empty.
-func (r *restorer) download(ctx context.Context, a *pointArchive, as string) error {
+// fetched. The backup file a then reads these local copies instead of the store. as is the new name of the only topic,
+// or empty.
+func (r *restorer) download(ctx context.Context, a *pointReader, as string) error {
 	progress := a.env.Progress("restore", a.size)
 	defer progress.Finish()
 	if err := r.reclaim(a.large, as); err != nil {

@@ -29,14 +29,14 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		s.cluster.Settle()
 		survivor := s.cluster.Others(s.cluster.Leader("single", 0))[0]
 		file := filepath.Join(t.TempDir(), "survivor.tar")
-		_, err = archiveSurvivor(t.Context(), survivor.Disk, file)
+		_, err = survivorToFile(t.Context(), survivor.Disk, file)
 		require.ErrorContains(t, err, "needs a stopped node")
 		require.NoError(t, s.cl.Close())
 		for _, n := range s.cluster.Nodes {
 			n.Kill()
 		}
 
-		report, err := archiveSurvivor(t.Context(), survivor.Disk, file)
+		report, err := survivorToFile(t.Context(), survivor.Disk, file)
 		require.NoError(t, err)
 		const gap = "single: the partitions [0] are empty"
 		require.Contains(t, strings.Join(report.Notes, "\n"), gap)

@@ -42,27 +42,27 @@ type RestoreOptions struct {
 
 	// set by RestoreDirectory
 	now    func() time.Time
-	stored *pointArchive // the archive, if it comes from a store
-	later  *laterUsers   // of that store; may be nil
+	stored *pointReader // the backup file, if it comes from a store
+	later  *laterUsers  // of that store; may be nil
 }
 
-// RestoreDirectory restores the archive or store name into the data directory dir. The name - is standard input.
+// RestoreDirectory restores the backup file or store name into the data directory dir. The name - is standard input.
 func RestoreDirectory(ctx context.Context, env Env, name, dir string, o RestoreOptions) (*Report, error) {
 	from, err := openInput(ctx, env, name, o.Topics, o.Point)
 	if err != nil {
 		return nil, err
 	}
 	began := env.Now()
-	archive := from.Reader
+	backupFile := from.Reader
 	o.now, o.stored = env.Now, from.stored
 	if o.stored == nil { // otherwise the download shows its progress
 		p := env.Progress("restore", from.size)
 		defer p.Finish()
-		archive = &counted{from, p}
+		backupFile = &counted{from, p}
 	} else if o.later, err = o.stored.newestUsers(ctx); err != nil {
 		return nil, from.finish(err)
 	}
-	report, err := restore(ctx, archive, dir, o)
+	report, err := restore(ctx, backupFile, dir, o)
 	if err := from.finish(err); err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func RestoreDirectory(ctx context.Context, env Env, name, dir string, o RestoreO
 	return report, nil
 }
 
-// restore creates a data directory from an archive, or adds topics to an existing one.
+// restore creates a data directory from a backup file, or adds topics to an existing one.
 //
 // Durability: everything is durable when it returns nil. Errors leave the directory unchanged, or remove it if restore
 // created it. The exceptions are a killed process, a restore from a store that can be continued, and a disk failure while several
@@ -100,8 +100,8 @@ func restore(ctx context.Context, from io.Reader, dir string, o RestoreOptions) 
 	return restoreInto(ctx, from, tree, dir, o)
 }
 
-// restoreInto is restore for a directory that is open as tree. It unpacks the archive into a staging directory there,
-// and then moves it into place as the whole directory, or as further topics of an existing one.
+// restoreInto is restore for a directory that is open as tree. It unpacks the backup file into a staging directory
+// there, and then moves it into place as the whole directory, or as further topics of an existing one.
 func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o RestoreOptions) (report *Report, err error) {
 	lock, existing, err := prepare(tree, dir, &o)
 	if err != nil {
@@ -141,7 +141,7 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 	return r.report, err
 }
 
-// restorer unpacks an archive into a staging directory, validates it there, and moves it into place with one rename.
+// restorer unpacks a backup file into a staging directory, validates it there, and moves it into place with one rename.
 //
 //	DATA_DIR/restore-<8 hex digits or store>.unfinished/topics/…  until everything is checked and durable
 //	DATA_DIR/topics/…                                             then
@@ -332,7 +332,7 @@ func (r *restorer) moveIntoEmpty(dir string) (err error) {
 }
 
 // addToExisting moves the staged topics into an existing data directory, with one rename for each. It first checks that
-// the directory's upgrade level allows the archive's data. The caller holds the directory's lock.
+// the directory's upgrade level allows the backup file's data. The caller holds the directory's lock.
 func (r *restorer) addToExisting() error {
 	if err := passOnLevel(r.tree, r.got.Head.Level); err != nil {
 		return err

@@ -26,8 +26,8 @@ type RestoredTopic struct {
 	Point string `json:"point,omitempty"` // of a store
 }
 
-// RestoreIntoBroker restores the only topic of o from the archive or store name into a running broker or cluster. The
-// name - is standard input.
+// RestoreIntoBroker restores the only topic of o from the backup file or store name into a running broker or cluster.
+// The name - is standard input.
 func RestoreIntoBroker(ctx context.Context, env Env, name string, o RestoreOptions) (*RestoredTopic, error) {
 	from, err := openInput(ctx, env, name, o.Topics, o.Point)
 	if err != nil {
@@ -53,7 +53,7 @@ type topicRestore struct {
 	cl   rpc.Asker
 	name string
 	from io.Reader
-	size int64 // of the archive; 0 = unknown
+	size int64 // of the backup file; 0 = unknown
 	pace *concurrent.Pace
 
 	allowExpiry bool
@@ -62,8 +62,8 @@ type topicRestore struct {
 	status adminwire.RestoreStatus // of the last poll
 }
 
-// run restores a topic into a running broker: it begins the restore, uploads the archive, waits until the broker has
-// checked it, and commits. Meanwhile it keeps the restore alive, and it cancels the restore if it stops early.
+// run restores a topic into a running broker: it begins the restore, uploads the backup file, waits until the broker
+// has checked it, and commits. Meanwhile it keeps the restore alive, and it cancels the restore if it stops early.
 func (r *topicRestore) run(ctx context.Context, m *adminwire.RestoreBegin) (*adminwire.RestoreResult, error) {
 	if err := r.cl.Ask(ctx, protocol.OpRestoreBegin, r.name, m, &r.id); err != nil {
 		return nil, err
@@ -114,8 +114,8 @@ func (r *topicRestore) poll(ctx context.Context, every time.Duration, ready func
 	}
 }
 
-// upload sends the archive in batches of concurrent chunks, and waits between batches until the node's window has room.
-// The node stops reading at the archive's end, so whatever follows may remain unsent.
+// upload sends the backup file in batches of concurrent chunks, and waits between batches until the node's window has
+// room. The node stops reading at the backup file's end, so whatever follows may remain unsent.
 func (r *topicRestore) upload(ctx context.Context) error {
 	p := r.env.Progress("upload", r.size)
 	defer p.Finish()

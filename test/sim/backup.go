@@ -40,26 +40,26 @@ type backups struct {
 	looking sync.Mutex // guards points
 	points  *model.BackupStore
 
-	mu       sync.Mutex // guards what follows
-	original model.Original
-	archives []restorable
-	restores []topicRestore
-	metrics  http.Handler // of the last continuous backup
-	clone    vfs.FS       // of a standalone broker; nil = there is none
+	mu          sync.Mutex // guards what follows
+	original    model.Original
+	backupFiles []restorable
+	restores    []topicRestore
+	metrics     http.Handler // of the last continuous backup
+	clone       vfs.FS       // of a standalone broker; nil = there is none
 }
 
-// restorable is an archive, or a point of the store.
+// restorable is a backup file, or a point of the store.
 type restorable struct {
-	archive []byte
-	point   string
-	round   model.Look
+	backupFile []byte
+	point      string
+	round      model.Look
 	// blurred means that it was cut by a clock that its standalone broker did not share, so the logs end at different moments.
 	blurred bool
 }
 
 // source returns the arguments that select it.
 func (r restorable) source() []string {
-	if r.archive != nil {
+	if r.backupFile != nil {
 		return []string{"-"}
 	}
 	return []string{storeURL, "--at", r.point}
@@ -67,7 +67,7 @@ func (r restorable) source() []string {
 
 // String names it in the history.
 func (r restorable) String() string {
-	if r.archive != nil {
+	if r.backupFile != nil {
 		return "the archive"
 	}
 	return "point " + r.point
@@ -112,7 +112,7 @@ func (w *backups) Start(ctx context.Context) (err error) {
 	}
 	if w.On("backup.archives", 60) {
 		w.Repeat("backup archives", 4*time.Second, func(ctx context.Context, _ *rand.Rand) {
-			_ = w.makeArchive(ctx) // it may fail during faults
+			_ = w.makeBackupFile(ctx) // it may fail during faults
 		})
 	}
 	if w.On("backup.topic_restores", 40) {
@@ -120,10 +120,10 @@ func (w *backups) Start(ctx context.Context) (err error) {
 			ctx, kill := context.WithTimeout(ctx, workload.OneOf(rng, 60*time.Millisecond, 300*time.Millisecond, time.Minute, time.Minute))
 			defer kill()
 			w.mu.Lock()
-			archives := w.archives
+			backupFiles := w.backupFiles
 			w.mu.Unlock()
-			if len(archives) > 0 {
-				_ = w.restoreTopic(ctx, workload.OneOf(rng, archives...)) // it may fail during faults
+			if len(backupFiles) > 0 {
+				_ = w.restoreTopic(ctx, workload.OneOf(rng, backupFiles...)) // it may fail during faults
 			} else if points, _ := w.look(ctx); len(points) > 0 {
 				_ = w.restoreTopic(ctx, w.restorableOf(workload.OneOf(rng, points...))) // the same, and it may be pruned
 			}
@@ -171,15 +171,15 @@ func (w *backups) startFollower() {
 	})
 }
 
-func (w *backups) makeArchive(ctx context.Context) error {
+func (w *backups) makeBackupFile(ctx context.Context) error {
 	began := w.Now()
-	archive, err := w.backUp(ctx, time.Now, "-")
+	backupFile, err := w.backUp(ctx, time.Now, "-")
 	if err != nil {
 		return err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.archives = append(w.archives, restorable{archive: archive, round: model.Look{Since: began, At: w.Now()}})
+	w.backupFiles = append(w.backupFiles, restorable{backupFile: backupFile, round: model.Look{Since: began, At: w.Now()}})
 	return nil
 }
 
@@ -192,7 +192,7 @@ func (w *backups) restorableOf(p backupstore.Point) restorable {
 // restoreTopic restores the jobs into the running brokers, under a new name.
 func (w *backups) restoreTopic(ctx context.Context, from restorable) error {
 	as := fmt.Sprint("backup.copy-", len(w.restores))
-	err := w.execute(ctx, &command{args: append([]string{"topics", "restore", backupTopic, "--as", as, "--allow-expiry"}, from.source()...), stdin: from.archive})
+	err := w.execute(ctx, &command{args: append([]string{"topics", "restore", backupTopic, "--as", as, "--allow-expiry"}, from.source()...), stdin: from.backupFile})
 	w.restores = append(w.restores, topicRestore{from, as, err == nil})
 	return err
 }
@@ -220,10 +220,10 @@ func (w *backups) Check(ctx context.Context) error {
 	rng := w.Rand("backup samples")
 	samples := []restorable{w.restorableOf(newest), w.restorableOf(workload.OneOf(rng, points...))}
 	if w.On("backup.archives", 60) {
-		if err := workload.Eventually(ctx, func() error { return w.makeArchive(ctx) }); err != nil {
+		if err := workload.Eventually(ctx, func() error { return w.makeBackupFile(ctx) }); err != nil {
 			return err
 		}
-		samples = append(samples, workload.OneOf(rng, w.archives...))
+		samples = append(samples, workload.OneOf(rng, w.backupFiles...))
 	}
 	for _, from := range samples {
 		if err := w.checkNewBroker(ctx, from); err != nil {

@@ -20,7 +20,7 @@ import (
 func (w *backups) checkNewBroker(ctx context.Context, from restorable) error {
 	spare := clustertest.New(w.cluster.run.t, clustertest.Options{Standalone: true})
 	n := spare.NewNode()
-	restore := &command{args: slices.Concat([]string{"restore", "--allow-expiry"}, from.source(), []string{targetDir}), stdin: from.archive}
+	restore := &command{args: slices.Concat([]string{"restore", "--allow-expiry"}, from.source(), []string{targetDir}), stdin: from.backupFile}
 	if err := w.restoreOnto(ctx, n, restore); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-// Package backupfile reads, checks and unpacks the archives that broker/backup writes and describes. The offline
+// Package backupfile reads, checks and unpacks the backup files that broker/backup writes and describes. The offline
 // restore and a running broker both use it.
 package backupfile
 
@@ -17,20 +17,21 @@ import (
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 )
 
-// Archive format versions. All have the same layout. The number only keeps out the releases that would misread the data.
+// Backup file format versions. All have the same layout. The number only keeps out the releases that would misread the
+// data.
 const (
 	accessFormat = 3 // the first that may have an ACCESS file
 	BaseFormat   = 8 // data of meta.BaseLevel; lower formats are read, but not written
 	NewestFormat = 9 // data above that level
 )
 
-// The archive's metadata entries.
+// The backup file's metadata entries.
 const (
 	HeadName     = "millrace-backup"
 	ContentsName = "millrace-contents"
 )
 
-// Limits of an archive. One that exceeds them is refused.
+// Limits of a backup file. One that exceeds them is refused.
 const (
 	maxFiles    = 1 << 20
 	maxName     = 512       // bytes
@@ -49,13 +50,13 @@ type Head struct {
 	Node    string    `json:"node,omitempty"`   // id of the data directory
 	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
 
-	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 in some archives of releases before 0.10.0
+	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 in some backup files of releases before 0.10.0
 
 	Survivor bool `json:"survivor,omitempty"` // made of one member's replicas
 }
 
 // SetLevel records the metadata level, which says which stored features the data may use, and is at least
-// meta.BaseLevel. An older release refuses an archive only by its format number, so SetLevel also sets that.
+// meta.BaseLevel. An older release refuses a backup file only by its format number, so SetLevel also sets that.
 func (h *Head) SetLevel(level meta.Level) {
 	h.Level = max(level, meta.BaseLevel)
 	h.Format = BaseFormat
@@ -72,7 +73,7 @@ type Line struct {
 	Total     *TotalLine     `json:"total,omitempty"`
 }
 
-// FileLine is a file of the archive.
+// FileLine is a file of the backup file.
 type FileLine struct {
 	Name   string `json:"name"`
 	Size   int64  `json:"size"`
@@ -126,7 +127,7 @@ const (
 	KindAccess
 )
 
-// Place is where a file of an archive belongs.
+// Place is where a file of a backup file belongs.
 type Place struct {
 	Kind      Kind
 	dir       string // of the topic, as in the data directory
@@ -141,8 +142,8 @@ var (
 	plainName   = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,199}$`) // never hidden, never . or ..
 )
 
-// PlaceOf finds out from the name of an archive entry which topic and partition the file belongs to, and what kind of
-// file it is. An archive is untrusted, so only the names that a data directory can have are accepted.
+// PlaceOf finds out from the name of a tar entry which topic and partition the file belongs to, and what kind of
+// file it is. A backup file is untrusted, so only the names that a data directory can have are accepted.
 //
 // Errors: any name that is not valid in a data directory, including absolute paths, ".." and unknown directories.
 func PlaceOf(name string) (p Place, err error) {

@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-// Contents describes an archive that has been read.
+// Contents describes a backup file that has been read.
 type Contents struct {
 	Head       Head
 	files      []FileLine
@@ -23,17 +23,17 @@ type Contents struct {
 	Total      TotalLine
 }
 
-// Read reads a whole archive and calls take for each file of the data directory. take need not read all of body.
+// Read reads a whole backup file and calls take for each file of the data directory. take need not read all of body.
 // The files must not be used until Read returns nil, because corruption may be detected only at the end.
 //
 // Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: ErrRefused for a
-// truncated, damaged or malicious archive; a newer format; those of r, of take and of the context.
+// truncated, damaged or malicious backup file; a newer format; those of r, of take and of the context.
 func Read(ctx context.Context, r io.Reader, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
 	return read(ctx, r, nil, take)
 }
 
-// read reads a whole archive: its head, which accept may refuse unless it is nil, then each file, which goes to take,
-// and last the contents list against which the files are checked.
+// read reads a whole backup file: its head, which accept may refuse unless it is nil, then each file, which goes to
+// take, and last the contents list against which the files are checked.
 func read(ctx context.Context, r io.Reader, accept func(Head) error, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
 	a := reader{tar: tar.NewReader(r), take: take, names: map[string]bool{}, topics: map[string]string{}}
 	if err := a.begin(); err != nil {
@@ -65,15 +65,15 @@ func read(ctx context.Context, r io.Reader, accept func(Head) error, take func(p
 	return a.got, a.end()
 }
 
-// ErrRefused marks the error of an invalid archive.
+// ErrRefused marks the error of an invalid backup file.
 var ErrRefused = errors.New("archive refused")
 
-// refuse returns the error for an invalid archive.
+// refuse returns the error for an invalid backup file.
 func refuse(form string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrRefused, fmt.Errorf(form, args...))
 }
 
-// reader reads one archive.
+// reader reads one backup file.
 type reader struct {
 	// immutable
 	tar  *tar.Reader
@@ -84,8 +84,8 @@ type reader struct {
 	topics map[string]string // directory by name
 }
 
-// broken turns the tar reader's errors for a truncated or malformed archive into ErrRefused. Other errors, such as a
-// failed read, say nothing about the archive and are returned unchanged.
+// broken turns the tar reader's errors for a truncated or malformed backup file into ErrRefused. Other errors, such as
+// a failed read, say nothing about the backup file and are returned unchanged.
 func broken(err error) error {
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
@@ -96,8 +96,8 @@ func broken(err error) error {
 	return err
 }
 
-// next returns the header of the next entry. The archive is untrusted, so it refuses all but regular files: a link
-// could lead out of the data directory, and a sparse file could be far larger than the archive.
+// next returns the header of the next entry. The backup file is untrusted, so it refuses all but regular files: a link
+// could lead out of the data directory, and a sparse file could be far larger than the backup file.
 func (a *reader) next() (*tar.Header, error) {
 	h, err := a.tar.Next()
 	if err != nil {
@@ -122,7 +122,7 @@ func (a *reader) next() (*tar.Header, error) {
 
 // begin reads the header entry.
 //
-// Errors: a newer format; the input is not a millrace archive.
+// Errors: a newer format; the input is not a millrace backup file.
 func (a *reader) begin() error {
 	h, err := a.next()
 	if errors.Is(err, tar.ErrHeader) {
@@ -150,7 +150,7 @@ func (a *reader) begin() error {
 }
 
 // note records the name, size and checksum of a file that was read, for the comparison with the contents list at the
-// end of the archive.
+// end of the backup file.
 func (a *reader) note(h *tar.Header, sum [sha256.Size]byte) {
 	a.names[h.Name] = true
 	a.got.files = append(a.got.files, FileLine{h.Name, h.Size, hex.EncodeToString(sum[:])})
@@ -158,7 +158,7 @@ func (a *reader) note(h *tar.Header, sum [sha256.Size]byte) {
 	a.got.Total.Bytes += h.Size
 }
 
-// file checks the name and size of one archive entry, passes its content to take, and records its checksum for the
+// file checks the name and size of one tar entry, passes its content to take, and records its checksum for the
 // comparison with the contents list.
 func (a *reader) file(h *tar.Header) error {
 	p, err := PlaceOf(h.Name)
@@ -190,7 +190,7 @@ func (a *reader) file(h *tar.Header) error {
 	return nil
 }
 
-// source reads the body of an entry, and reports failures as archive errors.
+// source reads the body of an entry, and reports failures as backup file errors.
 type source struct{ r io.Reader }
 
 // Read implements io.Reader.
@@ -202,8 +202,9 @@ func (s *source) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// contents reads the contents list at the end of the archive, and checks that it names exactly the files that were
-// read, in order and with the same checksums. The list ends with the totals, which shows that the archive is complete.
+// contents reads the contents list at the end of the backup file, and checks that it names exactly the files that were
+// read, in order and with the same checksums. The list ends with the totals, which shows that the backup file is
+// complete.
 func (a *reader) contents() error {
 	lines := bufio.NewScanner(io.LimitReader(a.tar, maxContents))
 	lines.Buffer(make([]byte, 0, 4<<10), MaxLine)
@@ -226,7 +227,7 @@ func (a *reader) contents() error {
 			}
 			matched++
 		case l.Partition != nil && len(a.got.partitions) < len(a.got.files):
-			// These two kinds of line may not outnumber the files, which bounds the memory for an untrusted archive.
+			// These two kinds of line may not outnumber the files, which bounds the memory for an untrusted backup file.
 			a.got.partitions = append(a.got.partitions, *l.Partition)
 		case l.Damage != nil && len(a.got.damage) < len(a.got.files):
 			a.got.damage = append(a.got.damage, *l.Damage)
@@ -265,7 +266,7 @@ func (a *reader) end() error {
 	return refuse("unexpected data after the contents")
 }
 
-// same checks that a file that was read (got) matches its line in the archive's contents list (want).
+// same checks that a file that was read (got) matches its line in the backup file's contents list (want).
 func same(got, want *FileLine) error {
 	switch {
 	case got.Name != want.Name:

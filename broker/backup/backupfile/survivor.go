@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Gaps returns warnings about what an archive may lack if it was made from the replicas of one surviving node, without
-// the rest of its cluster. It returns nothing for other archives.
+// Gaps returns warnings about what a backup file may lack if it was made from the replicas of one surviving node,
+// without the rest of its cluster. It returns nothing for other backup files.
 func (h *Head) Gaps(partitions []PartitionCopy) []string {
 	if !h.Survivor {
 		return nil

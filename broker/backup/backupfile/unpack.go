@@ -35,15 +35,15 @@ type Options struct {
 	Only        []string // topics; empty = all
 	As          string   // new name of the only topic; empty = unchanged
 	NewIDs      bool
-	AllowDamage bool // that the archive declares
+	AllowDamage bool // that the backup file declares
 	Now         func() time.Time
 	Lifetimes   protocol.TopicSettings // the least retention and ttl of all topics, where it has them
 
-	// Logs, if not empty, is a directory that has the segments under their names in the archive, whose entries are empty
-	// then. The caller has verified every frame of those files.
+	// Logs, if not empty, is a directory that has the segments under their names in the backup file, whose entries are
+	// empty then. The caller has verified every frame of those files.
 	Logs string
 
-	// Accept, if not nil, can refuse the archive before any of its files is written.
+	// Accept, if not nil, can refuse the backup file before any of its files is written.
 	Accept func(Head) error
 
 	// Room, if not nil, can refuse the bytes of a file that are still to be written.
@@ -55,7 +55,7 @@ type Unpacked struct {
 	Head       Head
 	Access     []byte // the body of the ACCESS file; nil = there is none
 	Topics     []catalog.Topic
-	Skipped    []string // the archive's other topics
+	Skipped    []string // the backup file's other topics
 	Partitions []PartitionCopy
 	Damage     []Damage
 	Expiring   []string // see Expiry.Losses; each with its topic
@@ -75,7 +75,7 @@ type Unpacked struct {
 	KeepsCoordinators bool
 }
 
-// MissingTopic is the error of selecting a topic that the archive lacks.
+// MissingTopic is the error of selecting a topic that the backup file lacks.
 type MissingTopic string
 
 // Error names the topic.
@@ -83,7 +83,7 @@ func (name MissingTopic) Error() string {
 	return fmt.Sprintf("there is no topic %q in the archive", string(name))
 }
 
-// DeclaredDamage is the error of an archive that was made of damaged data. It is never empty.
+// DeclaredDamage is the error of a backup file that was made of damaged data. It is never empty.
 type DeclaredDamage []Damage
 
 // Error counts the damage.
@@ -111,8 +111,8 @@ type restorer struct {
 	stage string // below tree
 
 	report Unpacked
-	topics map[string]*restored      // by directory in the archive
-	facts  map[string]*PartitionCopy // what the archive says, by directory below stage
+	topics map[string]*restored      // by directory in the backup file
+	facts  map[string]*PartitionCopy // what the backup file says, by directory below stage
 	dirs   map[string]bool           // that were made, below stage
 
 	mayBeOpen bool // a log may have an open transaction
@@ -120,12 +120,12 @@ type restorer struct {
 
 // restored is a topic being restored.
 type restored struct {
-	was    Place  // a file of it in the archive
+	was    Place  // a file of it in the backup file
 	name   string // after the restore
 	id     uint64 // after the restore
 	dir    string // below stage
 	known  catalog.Topic
-	stored catalog.Settings // as in the archive
+	stored catalog.Settings // as in the backup file
 	expiry Expiry
 	parts  map[int]bool // partitions that have a file; true = a manifest
 }
@@ -133,8 +133,8 @@ type restored struct {
 // wanted reports whether a topic is restored.
 func (r *restorer) wanted(name string) bool { return Selects(r.Only, name) }
 
-// unpack extracts the selected topics of an archive into the staging directory. It fails if a requested topic is
-// missing, or if the archive declares damage in one of them and AllowDamage is not set.
+// unpack extracts the selected topics of a backup file into the staging directory. It fails if a requested topic is
+// missing, or if the backup file declares damage in one of them and AllowDamage is not set.
 //
 // Errors: those of Read and of the disk.
 func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
@@ -159,7 +159,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
 		}
 	}
 	r.report.Head = got.Head
-	// Index what the archive says about each partition by its new directory, where compare looks it up.
+	// Index what the backup file says about each partition by its new directory, where compare looks it up.
 	for i := range got.partitions {
 		p := &got.partitions[i]
 		if t := r.topics[path.Join(catalog.Root, p.Topic+"."+p.ID)]; t != nil {
@@ -194,9 +194,9 @@ func (r *restorer) readAccess(body io.Reader) error {
 	return nil
 }
 
-// write extracts one file of the archive into the staging directory, and flushes it. A topic's first file decides the
-// name and ID under which the topic is restored. If the caller has already downloaded the segments to Logs, a segment
-// is moved from there instead of being read from body.
+// write extracts one file of the backup file into the staging directory, and flushes it. A topic's first file decides
+// the name and ID under which the topic is restored. If the caller has already downloaded the segments to Logs, a
+// segment is moved from there instead of being read from body.
 func (r *restorer) write(ctx context.Context, p *Place, entry string, size int64, body io.Reader) error {
 	t := r.topics[p.dir]
 	if t == nil {
@@ -286,7 +286,7 @@ func (r *restorer) mkdir(dir string) error {
 // finish turns the unpacked files into a data directory. It checks that each topic is complete, opens and cleanly
 // closes each log, verifies all data and syncs it.
 //
-// Errors: ErrRefused for missing or damaged data, unless the archive declares the damage and it is allowed.
+// Errors: ErrRefused for missing or damaged data, unless the backup file declares the damage and it is allowed.
 func (r *restorer) finish(ctx context.Context) error {
 	var logs []string
 	owners := map[string]*restored{} // by log
@@ -398,7 +398,7 @@ func (r *restorer) lengthen(t *restored, id protocol.SettingID, limit *time.Dura
 	*limit = catalog.Millis(value)
 }
 
-// isDiskFailure reports whether the disk could not read an unpacked file, which says nothing about the archive.
+// isDiskFailure reports whether the disk could not read an unpacked file, which says nothing about the backup file.
 func isDiskFailure(err error) bool {
 	_, fromSystem := errors.AsType[syscall.Errno](err)
 	return fromSystem && !errors.Is(err, fs.ErrNotExist)
@@ -509,7 +509,7 @@ type flushedFile struct{ vfs.File }
 func (flushedFile) DropCache() error { return nil }
 
 // indexes rebuilds the missing index files of a log's sealed segments, and flushes them. A continuous backup stores no
-// indexes, and an archive lacks those that retention or compaction removed during the backup.
+// indexes, and a backup file lacks those that retention or compaction removed during the backup.
 func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 	m, err := ReadManifest(stage, dir)
 	if err != nil {
@@ -563,7 +563,7 @@ func readOnce(log *storage.Log, s *Segment) error {
 }
 
 // damaged returns the error for damage that the restore has found. It returns nil only if the user allows damage and
-// the archive declares some, since any other damage arose after the backup.
+// the backup file declares some, since any other damage arose after the backup.
 func (r *restorer) damaged(d Damage) error {
 	if r.AllowDamage && len(r.report.Damage) > 0 {
 		return nil
@@ -571,8 +571,8 @@ func (r *restorer) damaged(d Damage) error {
 	return refuse("%w", &d)
 }
 
-// compare checks that a restored log ends where the archive's contents list says, and treats a difference as damage. It
-// also adds the partition to the report, with the epoch that raise has given it.
+// compare checks that a restored log ends where the backup file's contents list says, and treats a difference as
+// damage. It also adds the partition to the report, with the epoch that raise has given it.
 func (r *restorer) compare(dir string, end storage.End) error {
 	p := r.facts[dir]
 	if p == nil {

@@ -54,7 +54,7 @@ func chainDir(chain int) string { return fmt.Sprintf("%s%08d/", chainPrefix, cha
 // Point describes a moment that can be restored.
 type Point struct {
 	ID
-	Head    backupfile.Head `json:"head"`              // of the archive that a restore makes of it
+	Head    backupfile.Head `json:"head"`              // of the backup file that a restore makes of it
 	Missing []string        `json:"missing,omitempty"` // topics that could not be copied; their files must not be used
 	Topics  []string        `json:"-"`                 // that it has, sorted; known only if the chain was read from its start
 }

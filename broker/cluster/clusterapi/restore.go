@@ -11,9 +11,9 @@ import (
 // Restore is one topic that is to be restored.
 type Restore struct {
 	adminwire.RestoreBegin
-	Name    string
-	ID      uint64
-	Archive io.Reader
+	Name string
+	ID   uint64
+	File io.Reader
 
 	ToCopy, Copied atomic.Int64 // bytes for other nodes
 }

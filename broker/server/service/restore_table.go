@@ -58,7 +58,7 @@ type job struct {
 }
 
 // Begin serves RESTORE_BEGIN: it starts the restore of the topic name in the background, and returns its ID. The client
-// then uploads the archive with RESTORE_STEP. A restore that gets no request for a minute is abandoned.
+// then uploads the backup file with RESTORE_STEP. A restore that gets no request for a minute is abandoned.
 func (t *RestoreTable) Begin(ctx context.Context, name string, m *adminwire.RestoreBegin) (*adminwire.RestoreID, error) {
 	j := &job{Restore: clusterapi.Restore{RestoreBegin: *m, Name: name, ID: rand.Uint64() | 1}, turn: make(chan struct{}, 1)}
 	if err := t.broker.CheckRestore(ctx, &j.Restore); err != nil {
@@ -72,7 +72,7 @@ func (t *RestoreTable) Begin(ctx context.Context, name string, m *adminwire.Rest
 	}
 	j.life, j.end = context.WithCancel(t.life)
 	j.expiry, j.upload = time.AfterFunc(life, j.end), newUpload(j.life)
-	j.Archive = j.upload
+	j.File = j.upload
 	t.running[j.ID] = j
 	t.workers.Go(func() { t.run(j) })
 	return &adminwire.RestoreID{Restore: j.ID}, nil
@@ -84,7 +84,7 @@ func (t *RestoreTable) run(j *job) {
 	prepared, err := t.broker.PrepareRestore(j.life, &j.Restore)
 	if err != nil {
 		failure := *code.Of(err)
-		failure.Detail = fmt.Sprintf("%.2000s", failure.Detail) // it can quote the archive, and must fit in a reply
+		failure.Detail = fmt.Sprintf("%.2000s", failure.Detail) // it can quote the backup file, and must fit in a reply
 		j.failure.Store(&failure)
 	}
 	j.prepared.Store(prepared)

@@ -31,8 +31,8 @@ func newUpload(ctx context.Context) *upload {
 	return &upload{life: ctx, arrived: make(chan struct{}, 1), chunks: map[uint64]string{}}
 }
 
-// put stores a chunk of the archive until the restore reads it. Chunks may arrive out of order within RestoreWindow,
-// and the repeat of one that was already read is ignored.
+// put stores a chunk of the backup file until the restore reads it. Chunks may arrive out of order within
+// RestoreWindow, and the repeat of one that was already read is ignored.
 func (u *upload) put(chunk uint64, data string) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()

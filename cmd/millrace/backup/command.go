@@ -58,7 +58,7 @@ var Backup = cli.Command{
 	},
 }
 
-// backUpTo runs a backup into the store of --follow, or else into the archive file[0].
+// backUpTo runs a backup into the store of --follow, or else into the backup file[0].
 func backUpTo(ctx context.Context, c *cli.Call, from backup.Source, file []string, o backup.Options) error {
 	env := envOf(c)
 	if o.Store != "" {
@@ -67,11 +67,11 @@ func backUpTo(ctx context.Context, c *cli.Call, from backup.Source, file []strin
 		defer limitMemory(c)()
 		return backup.Follow(ctx, env, from, o)
 	}
-	report, err := backup.Archive(ctx, env, from, file[0], o)
+	report, err := backup.ToFile(ctx, env, from, file[0], o)
 	if err != nil {
 		return err
 	}
-	if report.File == "-" { // standard output has the archive
+	if report.File == "-" { // standard output has the backup file
 		c.Stdout = c.Stderr
 	}
 	return printReport(c, report, "copied to "+report.File)

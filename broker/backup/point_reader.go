@@ -13,10 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// pointArchive makes an archive of a point while it is read, so that all checks of an archive apply.
+// pointReader makes a backup file of a point while it is read, so that all checks of a backup file apply.
 //
 // Ownership: one goroutine.
-type pointArchive struct {
+type pointReader struct {
 	env    Env
 	ctx    context.Context
 	stop   context.CancelFunc
@@ -29,7 +29,7 @@ type pointArchive struct {
 	store    backupstore.Store
 	isNewest bool // the store has no later point
 
-	staged bool // large is in the target directory already, and the archive has empty entries for the logs
+	staged bool // large is in the target directory already, and the backup file has empty entries for the logs
 
 	// set by the first Read
 	pipe   *io.PipeReader
@@ -44,10 +44,10 @@ type pointFile struct {
 	local io.ReaderAt // a complete copy; nil = it is read from the store
 }
 
-// newPointArchive prepares to present a point as an archive. It separates the files whose content the point already
+// newPointReader prepares to present a point as a backup file. It separates the files whose content the point already
 // holds from those that must be downloaded, and leaves out topics that the point lacks.
-func newPointArchive(ctx context.Context, env Env, view *backupstore.View, topics []string) (*pointArchive, error) {
-	a := &pointArchive{env: env, view: view, topics: topics}
+func newPointReader(ctx context.Context, env Env, view *backupstore.View, topics []string) (*pointReader, error) {
+	a := &pointReader{env: env, view: view, topics: topics}
 	for _, f := range view.Files {
 		place, err := backupfile.PlaceOf(f.Name)
 		switch {
@@ -66,8 +66,8 @@ func newPointArchive(ctx context.Context, env Env, view *backupstore.View, topic
 	return a, nil
 }
 
-// Read implements io.Reader. The first call starts a goroutine that writes the archive into a pipe.
-func (a *pointArchive) Read(p []byte) (int, error) {
+// Read implements io.Reader. The first call starts a goroutine that writes the backup file into a pipe.
+func (a *pointReader) Read(p []byte) (int, error) {
 	if a.pipe == nil {
 		from, to := io.Pipe()
 		a.pipe, a.made = from, make(chan error, 1)
@@ -79,9 +79,9 @@ func (a *pointArchive) Read(p []byte) (int, error) {
 	return a.pipe.Read(p)
 }
 
-// close stops the goroutine that writes the archive, and waits for it. err is the error of the restore that read the
-// archive. If the writing failed too, close returns that failure instead, since it is the cause.
-func (a *pointArchive) close(err error) error {
+// close stops the goroutine that writes the backup file, and waits for it. err is the error of the restore that read
+// the backup file. If the writing failed too, close returns that failure instead, since it is the cause.
+func (a *pointReader) close(err error) error {
 	a.stop()
 	if a.pipe == nil {
 		return err
@@ -93,9 +93,9 @@ func (a *pointArchive) close(err error) error {
 	return err
 }
 
-// write writes the point as an archive, in the same way as a backup of a data directory. Unless the large files were
+// write writes the point as a backup file, in the same way as a backup of a data directory. Unless the large files were
 // downloaded into the target directory already, it first spools them to a temporary file if that saves many requests.
-func (a *pointArchive) write(to io.Writer) error {
+func (a *pointReader) write(to io.Writer) error {
 	if !a.staged {
 		remove, err := a.spool()
 		if err != nil {
@@ -112,10 +112,10 @@ func (a *pointArchive) write(to io.Writer) error {
 	return errors.Join(cp.copy(a.ctx), s.close())
 }
 
-// snapshot presents the point's files as the snapshot of a data directory, which the copier can archive. Large files
-// are read from their local copy if there is one, and otherwise from the store. Topics that are not selected keep only
-// their settings, from which a restore learns that they exist.
-func (a *pointArchive) snapshot() (*snapshot, error) {
+// snapshot presents the point's files as the snapshot of a data directory, which the copier can backup file. Large
+// files are read from their local copy if there is one, and otherwise from the store. Topics that are not selected keep
+// only their settings, from which a restore learns that they exist.
+func (a *pointReader) snapshot() (*snapshot, error) {
 	tree, err := newVirtualTree()
 	if err != nil {
 		return nil, err

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
-// writer writes an archive: head, files, contents.
+// writer writes a backup file: head, files, contents.
 //
 // Ownership: one goroutine.
 type writer struct {
@@ -45,8 +45,8 @@ func newWriter(w io.Writer, when time.Time, p *concurrent.Pace, moved func(int64
 	return &writer{tar: tar.NewWriter(w), when: when, pace: p, moved: moved, sum: sha256.New()}
 }
 
-// begin starts the archive's next file, whose size tar needs in advance. What is then written goes to the archive and
-// into the file's SHA-256.
+// begin starts the backup file's next file, whose size tar needs in advance. What is then written goes to the backup
+// file and into the file's SHA-256.
 func (w *writer) begin(name string, size int64) error {
 	w.name, w.size, w.left = name, size, size
 	w.sum.Reset()
@@ -111,7 +111,7 @@ func (w *writer) copyRange(ctx context.Context, r io.ReaderAt, pos, n int64) err
 	return nil
 }
 
-// finish ends the archive with the list of contents, against which a restore checks every file.
+// finish ends the backup file with the list of contents, against which a restore checks every file.
 func (w *writer) finish() error {
 	text, err := jsonLines(append(w.contents, backupfile.Line{Total: &w.total})...)
 	if err != nil {
