@@ -71,15 +71,15 @@ type leaderRequest struct {
 
 	Confirm bool `json:"confirm,omitempty"` // opOwnerEpoch: a former leader must not answer that nothing is pending
 
-	Position protocol.Position   `json:"position,omitzero"`
-	Letters  letters.LetterQuery `json:"letters,omitzero"`
-	Page     letters.PageQuery   `json:"page,omitzero"`
-	Death    jobs.Death          `json:"death,omitzero"`
-	Share    protocol.Run        `json:"share,omitzero"`
-	Source   backlog.ShareSource `json:"source,omitzero"`
-	Groups   []uint64            `json:"groups,omitempty"` // opAdmit: redrives.GroupTickets
-	Jobs     []jobwire.Link      `json:"jobs,omitempty"`
-	IDs      idSearch            `json:"ids,omitzero"`
+	Position protocol.Position    `json:"position,omitzero"`
+	Letters  letters.LetterQuery  `json:"letters,omitzero"`
+	Page     letters.PageQuery    `json:"page,omitzero"`
+	Death    jobs.Death           `json:"death,omitzero"`
+	Output   protocol.Run         `json:"share,omitzero"`
+	Source   backlog.OutputSource `json:"source,omitzero"`
+	Groups   []uint64             `json:"groups,omitempty"` // opAdmit: redrives.GroupTickets
+	Jobs     []jobwire.Link       `json:"jobs,omitempty"`
+	IDs      idSearch             `json:"ids,omitzero"`
 	frames   []byte
 }
 

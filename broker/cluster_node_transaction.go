@@ -76,7 +76,7 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		}
 		return p.receive(ctx, &d)
 	case opAdmit:
-		return p.admitsShare(r.Share, r.Source, r.Groups)
+		return p.admitsOutput(r.Output, r.Source, r.Groups)
 	}
 	p.Transactions().Release()
 	return nil

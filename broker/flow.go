@@ -15,11 +15,11 @@ import (
 // never finish. The transaction's messages have already been admitted.
 func (p *Partition) admitFlow(ctx context.Context, m *txn.Request) error {
 	var e flow.Ending
-	if err := e.Decode(m.Flow, len(m.Shares)); err != nil {
+	if err := e.Decode(m.Flow, len(m.Outputs)); err != nil {
 		return err
 	}
-	if e.Kind == flow.KindThen && m.Shares[e.Share].Target.Topic != p.topic.name {
-		next, err := p.topic.broker.Topic(m.Shares[e.Share].Target.Topic)
+	if e.Kind == flow.KindThen && m.Outputs[e.Output].Target.Topic != p.topic.name {
+		next, err := p.topic.broker.Topic(m.Outputs[e.Output].Target.Topic)
 		if err != nil {
 			return err
 		}
@@ -27,7 +27,7 @@ func (p *Partition) admitFlow(ctx context.Context, m *txn.Request) error {
 		if s == nil { // nobody could wait for the chain
 			return partition.NoSubscription(next.name, e.Queue)
 		}
-		if p := s.pattern.Load(); p != nil && !filters.Accepts(p, lastHeaders(m.Shares[e.Share].Frames)) {
+		if p := s.pattern.Load(); p != nil && !filters.Accepts(p, lastHeaders(m.Outputs[e.Output].Frames)) {
 			return flow.Refusal("queue %q of topic %s would never run the step, because its filter does not match the step's header %q", e.Queue, next.name, p.Header)
 		}
 	}
@@ -49,10 +49,10 @@ func (s stepTargets) PartitionOfKey(topic string, key []byte) (partition uint32,
 	return t.Settings().KeyHash.Partition(key, uint32(len(t.Partitions()))), true
 }
 
-func (s stepTargets) Admit(share *txn.Share) error {
+func (s stepTargets) Admit(output *txn.Output) error {
 	const ofFlow = true
-	source := s.source.BacklogLimiter().AsSource(s.input, share.Target.Topic)
-	return s.source.topic.broker.admitShare(s.ctx, share, source, ofFlow)
+	source := s.source.BacklogLimiter().AsSource(s.input, output.Target.Topic)
+	return s.source.topic.broker.admitOutput(s.ctx, output, source, ofFlow)
 }
 
 // replacesByKey reports whether a message replaces older ones of its key, through compaction or in a queue with latest.

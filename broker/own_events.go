@@ -14,8 +14,8 @@ import (
 // would answer that event too, and so on without end. Withholding the event from the queue would silently lose work
 // that the handler meant for itself. The frames have been verified.
 func (t *Topic) checkOwnEvents(m *txn.Request) error {
-	isOwn := func(share txn.Share) bool { return share.Target.Topic == t.name }
-	if !slices.ContainsFunc(m.Shares, isOwn) {
+	isOwn := func(output txn.Output) bool { return output.Target.Topic == t.name }
+	if !slices.ContainsFunc(m.Outputs, isOwn) {
 		return nil
 	}
 	s := t.findSubscription(m.Input.Name)
@@ -23,11 +23,11 @@ func (t *Topic) checkOwnEvents(m *txn.Request) error {
 		return nil
 	}
 	filter := s.pattern.Load()
-	for _, share := range m.Shares {
-		if !isOwn(share) {
+	for _, output := range m.Outputs {
+		if !isOwn(output) {
 			continue
 		}
-		for f, rest := protocol.Frame(nil), share.Frames; len(rest) > 0; {
+		for f, rest := protocol.Frame(nil), output.Frames; len(rest) > 0; {
 			f, rest = txn.CutFrame(rest)
 			for it := protocol.Records(f); it.Next(); {
 				if takesUnlisted(filter, it.Record.Headers) {

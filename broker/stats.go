@@ -74,7 +74,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "transactions_pending", Value: b.pendingTransactions()},
 		{Name: "transaction_pending_bytes", Value: uint64(b.rt.Relays.PendingBytes())},
 		{Name: "transaction_relay_errors", Value: c.RelayErrors.Load()},
-		{Name: "transaction_shares_dropped", Value: c.SharesDropped.Load()},
+		{Name: "transaction_shares_dropped", Value: c.OutputsDropped.Load()},
 		{Name: "ids", Value: b.rememberedIDs()},
 		{Name: "id_repeats", Value: c.IDRepeats.Load()},
 		{Name: "id_conflicts", Value: c.IDConflicts.Load()},

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// A transaction is decided (committed) in one source partition. Its share for each target partition, which is the
+// A transaction is decided (committed) in one source partition. Its output for each target partition, which is the
 // messages that it publishes there, is then relayed to that partition.
 
 // Transact executes a transaction in its source partition, on this node or at the partition's leader. encoded is m in
@@ -47,28 +47,28 @@ func (b *Broker) Transact(ctx context.Context, topic string, m *txn.Request, enc
 	return p.transact(ctx, m)
 }
 
-// transact checks that every target would accept its share (the transaction's messages for one partition), and then has
-// this partition decide the transaction. A decided share must be delivered, so all checks come first. A refusal is
+// transact checks that every target would accept its output (the transaction's messages for one partition), and then
+// has this partition decide the transaction. A decided output must be delivered, so all checks come first. A refusal is
 // passed to Transact and not returned here, because the request may repeat a transaction that has already been decided.
 func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	var refusal error
-	elsewhere := func(s txn.Share) bool { return s.Target.Topic != p.topic.name }
-	relays := slices.ContainsFunc(m.Shares, elsewhere)
-	// Bring the metadata up to date first. If a target topic was just created again, a share with the old topic's id
+	elsewhere := func(s txn.Output) bool { return s.Target.Topic != p.topic.name }
+	relays := slices.ContainsFunc(m.Outputs, elsewhere)
+	// Bring the metadata up to date first. If a target topic was just created again, an output with the old topic's id
 	// would be dropped.
 	if relays {
 		refusal = p.topic.broker.catalog.sync(ctx)
 	}
-	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
-		source := p.BacklogLimiter().AsSource(&m.Input, m.Shares[i].Target.Topic)
+	for i := 0; i < len(m.Outputs) && refusal == nil; i++ {
+		source := p.BacklogLimiter().AsSource(&m.Input, m.Outputs[i].Target.Topic)
 		// The messages come from a handler of this topic. That also applies without an input, when the source is the first
 		// target.
 		if m.Emitted {
-			source.Emitted, source.SameTopic = true, !elsewhere(m.Shares[i])
+			source.Emitted, source.SameTopic = true, !elsewhere(m.Outputs[i])
 		}
-		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source, m.Flow != nil)
+		refusal = p.topic.broker.admitOutput(ctx, &m.Outputs[i], source, m.Flow != nil)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && txn.NamesMessage(e) {
-			// The refusal names a message within its share, so the client also needs the share's position.
+			// The refusal names a message within its output, so the client also needs the output's position.
 			e.Actual = uint64(i)
 		}
 	}
@@ -88,10 +88,10 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 	return p.Transactions().Transact(ctx, m, refusal)
 }
 
-// admitShare refuses a share that its target partition would refuse as a publish, and sets the ID of the target topic.
-// If another node leads the target, it is asked only for what this node cannot check: room for delayed messages,
+// admitOutput refuses an output that its target partition would refuse as a publish, and sets the ID of the target
+// topic. If another node leads the target, it is asked only for what this node cannot check: room for delayed messages,
 // max_backlog, and its groups. ofFlow says that the messages are steps of a flow.
-func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.ShareSource, ofFlow bool) error {
+func (b *Broker) admitOutput(ctx context.Context, s *txn.Output, source backlog.OutputSource, ofFlow bool) error {
 	t, err := b.Topic(s.Target.Topic)
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 		return err
 	}
 	s.Target.ID = t.id
-	check := p.CheckShare
+	check := p.CheckOutput
 	if ofFlow {
 		check = p.CheckSteps
 	}
@@ -116,23 +116,23 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source backlog.Sh
 	case err != nil:
 		return err
 	case !remote:
-		return p.admitsShare(run, source, groups)
-	// Only the target's leader knows its groups, and whether it has room for a share that is delayed or subject to
+		return p.admitsOutput(run, source, groups)
+	// Only the target's leader knows its groups, and whether it has room for an output that is delayed or subject to
 	// max_backlog.
 	case len(groups) > 0, run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.Unlimited():
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
 		// The leader needs only the run's counts and flags.
 		run.Bytes = nil
-		ask := leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run, Source: source, Groups: groups}
+		ask := leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Output: run, Source: source, Groups: groups}
 		_, err = b.catalog.call(ctx, t, p.number, &ask)
 	}
 	return err
 }
 
-// admitsShare makes the checks of a share that need its target's leader. groups has the tickets of the groups to which
-// it redrives letters.
-func (p *Partition) admitsShare(run protocol.Run, source backlog.ShareSource, groups []uint64) error {
+// admitsOutput makes the checks of an output that need its target's leader. groups has the tickets of the groups to
+// which it redrives letters.
+func (p *Partition) admitsOutput(run protocol.Run, source backlog.OutputSource, groups []uint64) error {
 	if err := p.Admits(run, source); err != nil {
 		return err
 	}

@@ -277,7 +277,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		return p.encodeEnding(ctx, t, r)
 	}
 	var (
-		shares  txn.Builder
+		outputs txn.Builder
 		headers protocol.Headers
 		meta    topicMetadata
 	)
@@ -304,14 +304,14 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		}
 		t.routed[i].partition = to.Partition
 		if headers, err = appendHeaders(headers[:0], m.Headers); err == nil {
-			err = shares.Add(to, t.routed[i].prelude, m.Key, m.Value, headers)
+			err = outputs.Add(to, t.routed[i].prelude, m.Key, m.Value, headers)
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
 	r.Emitted = t.ofHandler(ctx) // a handler may publish to its own topic although that is full
-	r.Shares = shares.Shares()
+	r.Outputs = outputs.Outputs()
 	return r.Encode()
 }
 

@@ -208,11 +208,11 @@ func plainVectors() []vector {
 }
 
 func controlVectors() []vector {
-	var shares txn.Builder
-	_ = shares.Add(txn.Target{Topic: "audit", ID: 4, Partition: 1}, Prelude{}, nil, []byte("paid"), nil) // it fits
-	share := shares.Shares()[0]
-	done, _ := txn.AppendDone(nil, []txn.Done{{Target: share.Target, Serial: at}})
-	relay, _ := new(txnstate.Marks).Missing(&txn.Delivery{Source: txn.Source{Topic: 3}, Parcels: []txn.Parcel{{Serial: at, Frames: share.Frames}}}) // nothing is delayed
+	var outputs txn.Builder
+	_ = outputs.Add(txn.Target{Topic: "audit", ID: 4, Partition: 1}, Prelude{}, nil, []byte("paid"), nil) // it fits
+	output := outputs.Outputs()[0]
+	done, _ := txn.AppendDone(nil, []txn.Done{{Target: output.Target, Serial: at}})
+	relay, _ := new(txnstate.Marks).Missing(&txn.Delivery{Source: txn.Source{Topic: 3}, Parcels: []txn.Parcel{{Serial: at, Frames: output.Frames}}}) // nothing is delayed
 	return []vector{
 		{"control-noop", "begins a term; takes a place in the log and no offset", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlNoop}, Index: 904, Term: 2}},
 		{"control-offset", "positions that two groups committed", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlOffset},
@@ -250,7 +250,7 @@ func controlVectors() []vector {
 		{"control-offset-metadata", "group g commits offset 7 under epoch 2 with the text hi",
 			data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlOffsetMetadata}, Body: []byte{0, 1, 'g', 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 2, 0, 2, 'h', 'i'}, Index: 908, Term: 2}},
 		{"control-txn", "a transaction without input, with one message for audit/1", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxn},
-			Body: (&txn.Record{Source: 3, Serial: at, Session: 9, Sequence: 1, Shares: []txn.Share{share}}).Frame().Body(), Index: 909, Term: 2}},
+			Body: (&txn.Record{Source: 3, Serial: at, Session: 9, Sequence: 1, Outputs: []txn.Output{output}}).Frame().Body(), Index: 909, Term: 2}},
 		{"control-txn-done", "audit/1 has committed it", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnDone}, Body: Frame(done).Body(), Index: 910, Term: 2}},
 		{"control-txn-relay", "in audit/1, before that message", data{Timestamp: at, Offset: 70, Prelude: Prelude{Opcode: ControlTxnRelay},
 			Body: Frame(relay.Bytes[:HeaderOf(relay.Bytes).FrameSize()]).Body(), Index: 80, Term: 2}},

@@ -226,9 +226,9 @@ func FuzzRestoreStatus(f *testing.F)      { fuzzMessage(f, "RestoreStatus") }
 func FuzzClusterVerifyReply(f *testing.F) { fuzzMessage(f, "ClusterVerifyReply") }
 
 func emittingTransaction() *txn.Part {
-	var shares txn.Builder
-	_ = shares.Add(txn.Target{Topic: "orders"}, Prelude{}, nil, []byte("shipped"), nil) // it fits
+	var outputs txn.Builder
+	_ = outputs.Add(txn.Target{Topic: "orders"}, Prelude{}, nil, []byte("shipped"), nil) // it fits
 	input := txn.Input{Name: "shipping", Consumer: 3, Acks: []SettleItem{{Lease: 7, Base: 5000, Records: 1}}}
-	request, _ := (&txn.Request{Session: 9, Sequence: 1, Input: input, Shares: shares.Shares(), Emitted: true}).Encode() // it is valid
+	request, _ := (&txn.Request{Session: 9, Sequence: 1, Input: input, Outputs: outputs.Outputs(), Emitted: true}).Encode() // it is valid
 	return &txn.Part{Total: uint32(len(request)), Data: request}
 }

@@ -64,7 +64,7 @@ func TestAFullFollowerTreatsResultsAndLargeTransactionsAsMessages(t *testing.T) 
 	require.False(t, admits(protocol.ControlTxn, 20_000))
 	require.True(t, admits(protocol.ControlTxn, 2000))
 	require.True(t, admits(protocol.ControlSettle, 20_000))
-	end := txn.Record{Opcode: protocol.ControlTxnID, Shares: make([]txn.Share, 4096)}
+	end := txn.Record{Opcode: protocol.ControlTxnID, Outputs: make([]txn.Output, 4096)}
 	require.True(t, r.admits(end.Frame(), 0))
 }
 

@@ -116,10 +116,10 @@ func (a admin) addCron(out *cronList, topic, after string, limit uint32) (full b
 		if err != nil {
 			return false, err
 		}
-		if len(out.Schedules) == int(limit) || a.share.ReplyFull(size) {
+		if len(out.Schedules) == int(limit) || a.quota.ReplyFull(size) {
 			return true, nil
 		}
-		a.share.Hold(s.content.size())
+		a.quota.Hold(s.content.size())
 		out.Schedules, size = append(out.Schedules, s), size+s.content.size()
 	}
 	return false, nil

@@ -116,7 +116,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	err = s.Examine(a.ctx, from, func(d *jobs.Letter) error {
 		selected := s.Match(d)
 		// The page ends when enough has been examined, or when a selected letter no longer fits.
-		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
+		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.quota.ReplyFull(size)) {
 			return errPageFull
 		}
 		last, examined, scanned = d.Address, examined+1, scanned+len(d.Record.Key)+len(d.Record.Value)

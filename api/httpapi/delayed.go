@@ -149,7 +149,7 @@ func peekDelayed(a admin, in *peekDelayedInput) (dueMessageList, error) {
 			return out, err
 		}
 		searchedEnough := (pattern != nil || queue != nil) && examined && budget.Spent()
-		if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) || searchedEnough {
+		if len(out.Messages) == int(in.Limit) || a.quota.ReplyFull(size) || searchedEnough {
 			out.Next = fmt.Sprintf(cursor, last.Due, last.Partition, last.Ticket)
 			break
 		}

@@ -35,13 +35,13 @@ type exchange struct {
 
 	peer       *peer
 	credential *credential // nil with auth = off
-	share      httplimit.Share
+	quota      httplimit.Quota
 	scope      *binding.Scope // from bindingParameter, or nil
 	produced   bool           // its messages were sent to the server, which counts those that it refuses
 }
 
 func (s *Server) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
-	return &exchange{Server: s, w: w, r: r, share: httplimit.Share{Budget: &s.budget, W: w, R: r}}
+	return &exchange{Server: s, w: w, r: r, quota: httplimit.Quota{Budget: &s.budget, W: w, R: r}}
 }
 
 // exchange serves one request of a route: it authorizes the request, runs the handler, and answers an error with a
@@ -50,8 +50,8 @@ func (s *Server) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
 func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	x := s.newExchange(w, r)
 	x.peer = r.Context().Value(peerKey{}).(*peer)
-	x.share.Conn, x.share.Client.Addr = x.peer.conn, x.peer.addr.Addr()
-	defer x.share.End()
+	x.quota.Conn, x.quota.Client.Addr = x.peer.conn, x.peer.addr.Addr()
+	defer x.quota.End()
 	err := x.authorize(&rt.need)
 	if err == nil {
 		err = x.whileLoggedIn(rt.serve)
@@ -83,9 +83,9 @@ func (x *exchange) sendText(status int, contentType []string, body *messageLines
 	if body.size() > 1024 { // net/http sets the length of short bodies
 		h.Set("Content-Length", strconv.Itoa(body.size()))
 	}
-	x.share.AllowWrite(body.size())
+	x.quota.AllowWrite(body.size())
 	x.w.WriteHeader(status)
-	err := x.share.WriteBody(body.size(), body.memory(), body.writeTo)
+	err := x.quota.WriteBody(body.size(), body.memory(), body.writeTo)
 	if err != nil {
 		x.options.Log.Debug("HTTP response not sent", "peer", x.r.RemoteAddr, "error", err)
 	}

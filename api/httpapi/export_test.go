@@ -39,4 +39,4 @@ func ProblemOf(err error) (code string, retriable bool) {
 func (s *Server) AddKeyCounts(n int32) { s.keyCounts.Add(n) }
 
 // Occupy takes bytes from the budget for good.
-func (s *Server) Occupy(n int) error { return (&httplimit.Share{Budget: &s.budget}).Reserve(n) }
+func (s *Server) Occupy(n int) error { return (&httplimit.Quota{Budget: &s.budget}).Reserve(n) }

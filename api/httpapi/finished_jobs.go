@@ -154,7 +154,7 @@ func (a admin) searchBudget() *jobs.Budget {
 }
 
 func (p *finishedPage) full() bool {
-	return len(p.jobs) == int(p.in.Limit) || p.share.ReplyFull(p.size)
+	return len(p.jobs) == int(p.in.Limit) || p.quota.ReplyFull(p.size)
 }
 
 // addPartition adds up to most jobs from below the offset end, and returns the new end. That is 0 if no job remains.

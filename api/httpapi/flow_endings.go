@@ -156,7 +156,7 @@ func (s *settlement) plan(x *exchange) (p flow.Plan, err error) {
 	for _, text := range raw {
 		size += len(text) + lineOverhead
 	}
-	if err := x.share.Reserve(2 * size); err != nil {
+	if err := x.quota.Reserve(2 * size); err != nil {
 		return p, err
 	}
 	now := x.now()

@@ -125,7 +125,7 @@ func (x *exchange) loadResult(s *session, status *jobtrack.Status) error {
 	if status.ResultIndex == 0 {
 		return nil
 	}
-	if err := x.share.Reserve(2 * int(status.ResultBytes)); err != nil {
+	if err := x.quota.Reserve(2 * int(status.ResultBytes)); err != nil {
 		return err
 	}
 	return s.Jobs().LoadResult(x.r.Context(), status)

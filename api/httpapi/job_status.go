@@ -216,7 +216,7 @@ func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
 	if in.Follow || in.Wait != 0 || in.RequireWorker {
 		job.Follow = jobwire.AllMoves
 	}
-	x.share.CountLargeStack()
+	x.quota.CountLargeStack()
 	if in.RequireWorker {
 		if status, err := statusWithoutWorker(x, s, &in.queuePath, job); err != nil || status.NoWorker {
 			return status, cmp.Or(err, x.checkLogin())

@@ -136,9 +136,9 @@ func waitForJobs(x *exchange, s *session, in *waitInput) (sent, error) {
 		defer w.follow(x, i, text)()
 	}
 	in.Jobs = nil
-	x.share.ReleaseBody() // or long waits would take the memory that publishes and settles need
+	x.quota.ReleaseBody() // or long waits would take the memory that publishes and settles need
 	x.setLineHeaders()
-	x.share.CountLargeStack()
+	x.quota.CountLargeStack()
 	if err := w.writeTo(x, x.waitTime(in.Wait)); err != nil {
 		x.options.Log.Debug("waits for jobs ended", "error", err)
 	}
@@ -190,7 +190,7 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 			_, err := text.WriteTo(to)
 			return err
 		}
-		x.share.AllowWrite(text.Len())
+		x.quota.AllowWrite(text.Len())
 		// AllowWrite has just extended the deadline, which must stay short during a shutdown.
 		if x.stopping.Err() != nil {
 			x.limitLastWrite()
@@ -200,7 +200,7 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 		if ends && text.Len() <= maxUnflushedLines {
 			return write(x.w)
 		}
-		if err := x.share.Transmit(write); err != nil || ends {
+		if err := x.quota.Transmit(write); err != nil || ends {
 			return err
 		}
 		beat.Reset(waitHeartbeat)
@@ -223,8 +223,8 @@ func (w *waitStream) awaitResult(x *exchange, line waitLine) (waitLine, error) {
 			return line, nil
 		case <-beat.C:
 		}
-		x.share.AllowWrite(1)
-		err := x.share.Transmit(func(to io.Writer) error {
+		x.quota.AllowWrite(1)
+		err := x.quota.Transmit(func(to io.Writer) error {
 			_, err := io.WriteString(to, "\n")
 			return err
 		})

@@ -71,7 +71,7 @@ func listNewest(x *exchange, s *session, in *newestInput) (newestMessages, error
 // tails returns the unread range of each available partition in cursor, and its index there. Subscriptions tell where
 // the partitions start and end, because OFFSETS needs the right to describe.
 func (r *reader) tails(a admin, cursor []string) (tails []*jobs.Tail, slots []int, err error) {
-	intake := r.share.NewIntake()
+	intake := r.quota.NewIntake()
 	defer intake.Close()
 	for slot := range cursor {
 		if p := &r.parts[slot]; !a.available.Skip(r.in.Topic, p.number) {

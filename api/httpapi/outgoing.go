@@ -32,7 +32,7 @@ func (x *exchange) holdContentWith(record *protocol.Record, keep keepValue) (con
 			}
 		}
 	}
-	if err := x.share.HoldMessage(text + deferred); err != nil {
+	if err := x.quota.HoldMessage(text + deferred); err != nil {
 		return content, err
 	}
 	content.text = make([]byte, 0, text+64)
@@ -43,10 +43,10 @@ func (x *exchange) holdContentWith(record *protocol.Record, keep keepValue) (con
 // awaitListRoom waits for memory before a handler lists messages. The handler's client reads ahead, so it uses memory
 // before holdContent can count it.
 func (x *exchange) awaitListRoom() error {
-	if x.share.Holding() { // withRoom has waited
+	if x.quota.Holding() { // withRoom has waited
 		return nil
 	}
-	return x.share.AwaitRoom(x.r.Context(), httplimit.NoRoom(min(x.options.InflightBytes/8, 2*protocol.MaxDeliver)))
+	return x.quota.AwaitRoom(x.r.Context(), httplimit.NoRoom(min(x.options.InflightBytes/8, 2*protocol.MaxDeliver)))
 }
 
 // withRoom adapts a handler that has no effect when it fails with NoRoom: it runs again when there is room.
@@ -59,7 +59,7 @@ func withRoom[In, Out any](serve func(*exchange, *In) (Out, error)) func(*exchan
 				return out, err
 			}
 			var none Out
-			if err := x.share.AwaitRoom(x.r.Context(), need); err != nil {
+			if err := x.quota.AwaitRoom(x.r.Context(), need); err != nil {
 				return none, err
 			}
 		}
@@ -69,23 +69,23 @@ func withRoom[In, Out any](serve func(*exchange, *In) (Out, error)) func(*exchan
 // transmit writes and flushes a part of a streamed response, of size bytes, with a deadline that suits the size. While
 // the API stops, an event stream gets only a short deadline, so that a stalled client cannot delay the shutdown.
 func (x *exchange) transmit(size int, write func(io.Writer) error) error {
-	x.share.AllowWrite(size)
+	x.quota.AllowWrite(size)
 	if x.stopping.Err() != nil && x.wantsEvents() {
 		x.limitLastWrite()
 	}
-	return x.share.Transmit(write)
+	return x.quota.Transmit(write)
 }
 
 // admitConnection counts the request's connection for its user, or with auth = off for its address. Until then the connection
 // counts among the unauthenticated ones, which have a lower limit. If the user has too many connections or memory is
 // short, the request is refused and the connection closed. An operator is admitted despite a lack of memory.
 func (x *exchange) admitConnection() error {
-	client := x.share.Client
+	client := x.quota.Client
 	if x.credential != nil {
-		x.share.Client.User = x.credential.identity.User
-		client = httplimit.Client{User: x.share.Client.User}
+		x.quota.Client.User = x.credential.identity.User
+		client = httplimit.Client{User: x.quota.Client.User}
 	}
-	if err := x.share.AdmitHeaders(); err != nil && !x.byOperator() {
+	if err := x.quota.AdmitHeaders(); err != nil && !x.byOperator() {
 		return err
 	}
 	if x.peer.admitted && x.peer.client == client {

@@ -28,7 +28,7 @@ func (x *exchange) compile(parameter, pattern string) (*regexp.Regexp, error) {
 	if size > maxPatternBytes {
 		return nil, badRequest("%q: the regular expression needs more than %d MiB; use fewer repetitions, groups or Unicode classes", parameter, maxPatternBytes>>20)
 	}
-	if err := x.share.Reserve(size); err != nil {
+	if err := x.quota.Reserve(size); err != nil {
 		return nil, err
 	}
 	return regexp.Compile(pattern)

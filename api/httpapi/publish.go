@@ -220,7 +220,7 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 		}
 		limit = int64(facts.MaxMessage)
 	}
-	if m.value, err = x.share.ReadBody(limit, "max_message_bytes"); err != nil {
+	if m.value, err = x.quota.ReadBody(limit, "max_message_bytes"); err != nil {
 		return published{}, err
 	}
 	if err := m.identify(p.id); err != nil {
@@ -266,7 +266,7 @@ func parseLine(line []byte) (m client.Message, hasLane bool, err error) {
 // budget.
 func (p *publication) parseLines(x *exchange, body []byte) ([]newMessage, error) {
 	lines := min(max(bytes.Count(body, []byte{'\n'}), bytes.Count(body, []byte{'\r'}))+1, maxBatchLines)
-	if err := x.share.Reserve(lines * lineOverhead); err != nil {
+	if err := x.quota.Reserve(lines * lineOverhead); err != nil {
 		return nil, err
 	}
 	messages, number, size := make([]newMessage, 0, lines), 0, 0
@@ -280,7 +280,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]newMessage, error)
 		}
 		// Decoding copies a line that has escapes or base64, so that memory is reserved.
 		if bytes.IndexByte(line, '\\') >= 0 || bytes.Contains(line, []byte(`_base64"`)) { // decoding copies it
-			if err := x.share.Reserve(len(line)); err != nil {
+			if err := x.quota.Reserve(len(line)); err != nil {
 				return nil, err
 			}
 		}
@@ -315,7 +315,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]newMessage, error)
 		}
 		// A line with headers or an ID has its own copy of the query's headers, which takes memory.
 		if len(parsed.Headers) > 0 || m.id != "" {
-			if err := x.share.Reserve(len(m.headers)); err != nil {
+			if err := x.quota.Reserve(len(m.headers)); err != nil {
 				return nil, err
 			}
 		}
@@ -557,7 +557,7 @@ func (p *publication) split(x *exchange, facts native.TopicFacts, messages []new
 		}
 		batches.add(partition, i)
 	}
-	if err := x.share.Reserve(encodedSize(messages)); err != nil {
+	if err := x.quota.Reserve(encodedSize(messages)); err != nil {
 		return nil, err
 	}
 	for i := range batches.list {

@@ -173,7 +173,7 @@ func (b *batch) read(x *exchange) error {
 	}
 	if !isLongLine {
 		// The body is held twice more: decoded, and then in frames.
-		if err := x.share.Reserve(2*len(body) + len(lines)*lineOverhead); err != nil {
+		if err := x.quota.Reserve(2*len(body) + len(lines)*lineOverhead); err != nil {
 			return err
 		}
 	}
@@ -204,7 +204,7 @@ func (b *batch) readBody(x *exchange, isLongLine bool) (body []byte, err error) 
 		body, err = x.readText(x.r.ContentLength, "http_batch")
 	}
 	if err != nil {
-		x.share.ReleaseBody()
+		x.quota.ReleaseBody()
 		x.drain(longestLineOfAnyTopic)
 	}
 	return body, err
@@ -236,10 +236,10 @@ func (b *batch) admitLongLine(x *exchange) error {
 			facts.MaxMessage)
 		return p
 	}
-	x.share.Presized = true
+	x.quota.Presized = true
 	// The message is held decoded, and then in a frame. One that exceeds the topic's limit gets no frame.
 	decoded := min(int(length), int(facts.MaxMessage))
-	return x.share.Reserve(2*decoded + lineOverhead)
+	return x.quota.Reserve(2*decoded + lineOverhead)
 }
 
 // parse decodes one line, which has its own partition, times, priority and ID.

@@ -385,7 +385,7 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	var last protocol.Address // that was examined
 	err = selected.Each(a.ctx, a.Client, a.available, func(it jobs.Peeked) (err error) {
 		searchedEnough := pattern != nil && last.Topic != "" && budget.Spent()
-		if len(out.Messages) == int(in.Limit) || a.share.ReplyFull(size) || searchedEnough {
+		if len(out.Messages) == int(in.Limit) || a.quota.ReplyFull(size) || searchedEnough {
 			return errPageFull
 		}
 		last = protocol.Address{Topic: in.Topic, Partition: it.Partition, Offset: it.Offset}

@@ -115,7 +115,7 @@ func read(x *exchange, s *session, in *readInput) (sent, error) {
 		return sent{}, err
 	}
 	r := &reader{exchange: x, session: s, in: in, events: x.wantsEvents(), match: pattern}
-	x.share.CountLargeStack()
+	x.quota.CountLargeStack()
 	from := protocol.Start
 	if r.events {
 		if in.To != nil || in.Limit != 0 || in.Wait != 0 {
@@ -284,7 +284,7 @@ func (r *reader) subscribe(slots []int, request protocol.Subscribe) ([]*native.S
 // scan adds at most limit stored messages to the response. If the memory budget has no room, it returns the messages
 // that it has, and waits for room only if it has none.
 func (r *reader) scan(limit int) error {
-	defer r.share.Refund()
+	defer r.quota.Refund()
 	for {
 		err := r.subscribeAndScan(limit)
 		need, dropped := errors.AsType[httplimit.NoRoom](err)
@@ -295,7 +295,7 @@ func (r *reader) scan(limit int) error {
 		if r.count > 0 || r.out.size() > 0 {
 			return nil
 		}
-		if err := r.share.AwaitRoom(r.r.Context(), need); err != nil {
+		if err := r.quota.AwaitRoom(r.r.Context(), need); err != nil {
 			return err
 		}
 	}
@@ -394,7 +394,7 @@ func (r *reader) slotsInTurn() []int {
 // messages first, so that each leaves the rest of its quota to those that can use it.
 func (r *reader) scanGroup(ctx context.Context, slots []int, request protocol.Subscribe, limit int, behind bool) error {
 	for _, slot := range slots {
-		r.parts[slot].intake = r.share.NewIntake()
+		r.parts[slot].intake = r.quota.NewIntake()
 		r.parts[slot].intake.Behind = behind
 	}
 	subs, err := r.subscribe(slots, request)
@@ -470,7 +470,7 @@ func (r *reader) full() bool {
 func (r *reader) account() {
 	size := r.out.memory()
 	if size != r.counted {
-		r.overBudget = !r.share.Hold(size-r.counted) && r.count > 0 && size >= accountStep
+		r.overBudget = !r.quota.Hold(size-r.counted) && r.count > 0 && size >= accountStep
 		r.counted = size
 	}
 }
@@ -627,7 +627,7 @@ func (r *reader) follow(timer <-chan time.Time, limit int, step func(expired boo
 // full, followOnce sets r.more and ignores further deliveries. The cursors have not passed those, so the next scan
 // reads them.
 func (r *reader) followOnce(timer <-chan time.Time, limit int, step func(expired bool) (bool, error)) error {
-	in := r.share.NewIntake()
+	in := r.quota.NewIntake()
 	defer in.Close()
 	for i := range r.parts {
 		r.parts[i].intake = in

@@ -67,7 +67,7 @@ func (r *receiveResponse) Encode(m lease.Message) withContent[leasedMessage] {
 	return withContent[leasedMessage]{fields, content}
 }
 
-func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.share.ReplyFull(r.size) }
+func (r *receiveResponse) Full() bool   { return r.dropped != nil || r.quota.ReplyFull(r.size) }
 func (r *receiveResponse) Check() error { return cmp.Or(r.checkLogin(), r.dropped) }
 
 func (p queuePath) name() lease.Queue { return lease.Queue{Topic: p.Topic, Name: p.Queue} }
@@ -96,7 +96,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 // leaseWithRoom waits for messages. If they do not fit the budget for responses, they are released, and it tries again
 // when withRoom has reserved the room for them.
 func (in *receiveInput) leaseWithRoom(x *exchange, s *session) (received, error) {
-	x.share.BeginWait()
+	x.quota.BeginWait()
 	until := time.Now().Add(x.waitTime(in.Wait))
 	hasRoom := false
 	return withRoom(func(x *exchange, in *receiveInput) (received, error) {
@@ -105,7 +105,7 @@ func (in *receiveInput) leaseWithRoom(x *exchange, s *session) (received, error)
 			if len(out.Messages) > 0 || err != nil && !native.Transient(err) {
 				return out, err
 			}
-			x.share.Refund()
+			x.quota.Refund()
 		}
 		hasRoom = true // in any further call
 		return leaseMessages(x, s, in.request(x, time.Until(until)))
@@ -134,7 +134,7 @@ func (in *receiveInput) handOut(x *exchange, s *session, leased received, send f
 func (in *receiveInput) request(x *exchange, wait time.Duration) *lease.Request {
 	return &lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, wait), Visibility: time.Duration(in.Visibility),
 		Holder: x.workerName(in.Consumer), Create: in.Create, Stop: x.leasing.Done(),
-		Reserve: x.share.DeliveryReserver(1)}
+		Reserve: x.quota.DeliveryReserver(1)}
 }
 
 // leaseMessages leases messages and encodes them for the response. A broker that is stopping leases no more. The list

@@ -92,8 +92,8 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 	}
 	rt.serve = func(x *exchange) error {
 		// These let small requests and settlements go on while the memory budget is exhausted.
-		x.share.Allowance = x.allowance()
-		x.share.Settles = rt.need.settles
+		x.quota.Allowance = x.allowance()
+		x.quota.Settles = rt.need.settles
 		var in In
 		if err := rt.decode(x, reflect.ValueOf(&in).Elem()); err != nil {
 			return err
@@ -120,7 +120,7 @@ func (rt *route) respond(x *exchange, out any) {
 	case sent, received, settledBatch: // the handler wrote the response
 		return
 	case noContent:
-		x.share.AllowWrite(0)
+		x.quota.AllowWrite(0)
 		x.w.WriteHeader(http.StatusNoContent)
 		return
 	}
@@ -178,7 +178,7 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 			if err = in.checkItems(items); err != nil {
 				break
 			}
-			if err := x.share.Reserve(in.decodedSize(raw, items)); err != nil {
+			if err := x.quota.Reserve(in.decodedSize(raw, items)); err != nil {
 				return err
 			}
 			if err = setJSON(field, raw); err == nil && field.Kind() == reflect.Map && field.Len() != items {
@@ -289,7 +289,7 @@ func (rt *route) parseBody(x *exchange) (recordjson.Object, error) {
 
 // readText reads a body that is text in UTF-8, without its byte order mark. It refuses UTF-16, which Windows tools write.
 func (x *exchange) readText(limit int64, setting string) ([]byte, error) {
-	body, err := x.share.ReadBody(limit, setting)
+	body, err := x.quota.ReadBody(limit, setting)
 	if err != nil {
 		return nil, err
 	}

@@ -173,7 +173,7 @@ func checkSchema(a admin, in *checkSchemaInput) (schemaCheck, error) {
 		return schemaCheck{}, err
 	}
 	largest, _ := facts.Settings.Get(protocol.SettingMaxMessageBytes)
-	if err := a.share.Reserve(int(min(jsonschema.Memory(int(largest)), a.options.InflightBytes/4))); err != nil {
+	if err := a.quota.Reserve(int(min(jsonschema.Memory(int(largest)), a.options.InflightBytes/4))); err != nil {
 		return schemaCheck{}, err
 	}
 	check, err := raw.Of(a.Client).CheckSchema(a.ctx, in.Topic, document, uint64(in.Recent))

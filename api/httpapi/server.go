@@ -321,7 +321,7 @@ func (s *Server) newMux(table []*route) *http.ServeMux {
 			x.fail(refuse(http.StatusNotFound, protocol.BadRequest, "no route for %.200q; GET /v1/openapi.json lists the routes", r.URL.Path))
 			return
 		}
-		x.share.AllowWrite(0)
+		x.quota.AllowWrite(0)
 		s.options.Console.ServeHTTP(w, r)
 	})
 	return mux

@@ -94,8 +94,8 @@ func (n *nextMessages) writeLine(line settledBatch) error {
 	if err != nil {
 		return err
 	}
-	n.x.share.AllowWrite(text.size())
-	return n.x.share.WriteBody(text.size(), text.memory(), text.writeTo)
+	n.x.quota.AllowWrite(text.size())
+	return n.x.quota.WriteBody(text.size(), text.memory(), text.writeTo)
 }
 
 func (n *nextMessages) logUnsent(err error) {

@@ -55,8 +55,8 @@ func TestHTTPSClientJustAboveTheMinimumRateIsNotStalled(t *testing.T) {
 		require.NoError(t, server.Handshake())
 
 		budget := &httplimit.Budget{Limit: size}
-		slow := httplimit.Share{Budget: budget, Conn: server, W: directResponse{httptest.NewRecorder(), server}}
-		waiting := httplimit.Share{Budget: budget}
+		slow := httplimit.Quota{Budget: budget, Conn: server, W: directResponse{httptest.NewRecorder(), server}}
+		waiting := httplimit.Quota{Budget: budget}
 		require.NoError(t, slow.WriteBody(size, size, func(w io.Writer) error {
 			go waiting.AwaitRoom(t.Context(), size)
 			_, err := w.Write(make([]byte, size))

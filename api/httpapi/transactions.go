@@ -148,7 +148,7 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 	for _, m := range raw {
 		size += 2*len(m) + lineOverhead
 	}
-	if err := x.share.Reserve(size); err != nil {
+	if err := x.quota.Reserve(size); err != nil {
 		return err
 	}
 	messages, stored := make([]topicMessage, len(raw)), 0
@@ -185,7 +185,7 @@ func transact(x *exchange, s *session, source string, r txn.Request, raw atomicM
 // sendTransaction chooses a partition for each message, and sends the transaction once. factsOf describes a topic, from
 // the cache or not. If the broker refuses a particular message, the error gives its number.
 func sendTransaction(ctx context.Context, s *session, source string, r txn.Request, messages []topicMessage, factsOf func(context.Context, string) (native.TopicFacts, error)) error {
-	var shares txn.Builder
+	var outputs txn.Builder
 	// All messages of a topic that have neither a partition nor a key go to the one partition in keyless.
 	topics, keyless := map[string]native.TopicFacts{}, map[string]uint32{}
 	targets := make([]txn.Target, len(messages))
@@ -209,11 +209,11 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 		if source == "" {
 			source, r.Partition = to.Topic, to.Partition
 		}
-		if err := shares.Add(to, m.prelude, m.key, m.value, m.headers); err != nil {
+		if err := outputs.Add(to, m.prelude, m.key, m.value, m.headers); err != nil {
 			return err
 		}
 	}
-	r.Shares = shares.Shares()
+	r.Outputs = outputs.Outputs()
 	request, err := r.Encode()
 	if err != nil {
 		return err

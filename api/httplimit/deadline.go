@@ -25,7 +25,7 @@ func (s *Budget) contended() bool {
 // pacedReader reads a request's body, and renews the read deadline after each step. The server's ReadTimeout covers
 // the first step.
 type pacedReader struct {
-	x        *Share
+	x        *Quota
 	left     int // bytes of this step
 	deadline time.Time
 }
@@ -57,13 +57,13 @@ func (r *pacedReader) nextDeadline() time.Time {
 
 // AllowWrite gives the client time to take n bytes. The time grows with n, because the socket's buffer can hide the
 // progress of many steps.
-func (x *Share) AllowWrite(n int) {
+func (x *Quota) AllowWrite(n int) {
 	x.setWriteDeadline(time.Now().Add(ioTimeout + time.Duration(n/minRate)*time.Second))
 }
 
 // renewWrite gives the client time for the next step of a response. evictStalled deals with a slow client whose memory
 // others need, and the deadline that it sets must stay. So must the short one of a listener that stops.
-func (x *Share) renewWrite() {
+func (x *Quota) renewWrite() {
 	select {
 	case <-x.Stop:
 		return
@@ -76,7 +76,7 @@ func (x *Share) renewWrite() {
 	}
 }
 
-func (x *Share) setWriteDeadline(at time.Time) {
+func (x *Quota) setWriteDeadline(at time.Time) {
 	x.writeBy = at
 	_ = http.NewResponseController(x.W).SetWriteDeadline(at) // fails only on a closed connection, as will the write
 }

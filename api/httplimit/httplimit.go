@@ -91,9 +91,9 @@ type Budget struct {
 	meters            meters
 }
 
-// Share is one request's part of a Budget: the memory of its body and of its response. The request returns all of it
+// Quota is one request's part of a Budget: the memory of its body and of its response. The request returns all of it
 // with End.
-type Share struct {
+type Quota struct {
 	*Budget
 	W         http.ResponseWriter
 	R         *http.Request
@@ -115,7 +115,7 @@ type Share struct {
 }
 
 // End returns everything that the request holds.
-func (x *Share) End() {
+func (x *Quota) End() {
 	x.ReleaseBody()
 	x.endHolding()
 	if x.kept > 0 {
@@ -125,7 +125,7 @@ func (x *Share) End() {
 }
 
 // ReleaseBody returns what Reserve and ReadBody have taken.
-func (x *Share) ReleaseBody() {
+func (x *Quota) ReleaseBody() {
 	if x.allowed != 0 {
 		x.Allowance.Add(-x.allowed)
 	}
@@ -138,7 +138,7 @@ func (x *Share) ReleaseBody() {
 
 // BeginWait moves the memory of a small body to the budget for clients. Otherwise waiting
 // receives could fill the budget, and keep out the settlements and publishes that they wait for.
-func (x *Share) BeginWait() {
+func (x *Quota) BeginWait() {
 	// A larger body stays in the budget for bodies.
 	if x.reserved <= maxHeaderBytes {
 		x.keep(x.reserved)
@@ -148,11 +148,11 @@ func (x *Share) BeginWait() {
 
 // CountLargeStack counts the goroutine stack of a request that may wait for a long time, such as a stream, against the
 // memory for clients until the request ends. Thousands of such requests would otherwise use memory that no limit sees.
-func (x *Share) CountLargeStack() { x.keep(clientmem.LargeStack) }
+func (x *Quota) CountLargeStack() { x.keep(clientmem.LargeStack) }
 
 // AdmitHeaders counts unusually large headers against the memory for clients until the request ends, and fails if that
 // is full. Headers of the usual size are part of what each connection already counts.
-func (x *Share) AdmitHeaders() error {
+func (x *Quota) AdmitHeaders() error {
 	bytes := int64(len(x.R.RequestURI))
 	for name, values := range x.R.Header {
 		for _, value := range values {
@@ -167,7 +167,7 @@ func (x *Share) AdmitHeaders() error {
 }
 
 // keep counts bytes against the budget for clients until the request ends.
-func (x *Share) keep(bytes int64) {
+func (x *Quota) keep(bytes int64) {
 	x.kept += bytes
 	x.Clients.Add(bytes)
 }
@@ -175,7 +175,7 @@ func (x *Share) keep(bytes int64) {
 // withinAllowance counts n more bytes of a body for the request's user or token, and reports whether they are within
 // the small allowance that each may use although the budget is exhausted. All allowances together are bounded too,
 // except for tiny bodies.
-func (x *Share) withinAllowance(n int) bool {
+func (x *Quota) withinAllowance(n int) bool {
 	if x.Allowance == nil {
 		return false
 	}
@@ -184,14 +184,14 @@ func (x *Share) withinAllowance(n int) bool {
 }
 
 // charge takes n bytes of the in-flight budget until the request ends.
-func (x *Share) charge(n int) {
+func (x *Quota) charge(n int) {
 	x.reserved += int64(n)
 	x.inflight.Add(int64(n))
 }
 
 // overBudget reports whether request bodies take more memory than the budget has. A request that is the only one with a
 // body may exceed it, so that a body of any allowed size can be served.
-func (x *Share) overBudget() bool {
+func (x *Quota) overBudget() bool {
 	used := x.inflight.Load()
 	return used > x.reserved && !x.roomForBodies(used)
 }
@@ -199,14 +199,14 @@ func (x *Share) overBudget() bool {
 // ReplyFull reports whether a response that already has size bytes of messages should end: it has reached
 // MaxReplyBytes, or the memory for responses is exhausted. An empty response always takes one message, so that the
 // client makes progress.
-func (x *Share) ReplyFull(size int) bool {
+func (x *Quota) ReplyFull(size int) bool {
 	return size >= MaxReplyBytes || size > 0 && !x.Hold(0)
 }
 
 // Reserve takes n bytes of the budget for the request's body, or for data decoded from it, until the request ends. If
 // the budget is exhausted, it refuses the request, with two exceptions: settlements have a reserve, because they end
 // jobs and so reduce load, and each credential has a small allowance. The bytes stay counted after a refusal.
-func (x *Share) Reserve(n int) error {
+func (x *Quota) Reserve(n int) error {
 	x.charge(n)
 	if x.withinSettling(n) {
 		return nil
@@ -227,7 +227,7 @@ func (x *Share) Reserve(n int) error {
 
 // ReadBody reads at most limit bytes. Unless Presized is set, memory grows with what arrives, not with what
 // Content-Length announces.
-func (x *Share) ReadBody(limit int64, setting string) ([]byte, error) {
+func (x *Quota) ReadBody(limit int64, setting string) ([]byte, error) {
 	size := x.R.ContentLength
 	if size == 0 {
 		return []byte{}, nil

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A Share is one request's part of the listener's memory budget. Its response holds memory for each message. Prepaid
+// A Quota is one request's part of the listener's memory budget. Its response holds memory for each message. Prepaid
 // bytes are those that were granted to the response in advance, and that no message uses yet.
 
 const (
@@ -40,8 +40,8 @@ type responseBudget struct {
 	mu      sync.Mutex
 	small   int64 // of used, what responses up to smallResponse hold
 	clients map[Client]int64
-	writing map[*Share]struct{}
-	waiting []*Share  // oldest first
+	writing map[*Quota]struct{}
+	waiting []*Quota  // oldest first
 	checked time.Time // for stalled clients
 }
 
@@ -76,7 +76,7 @@ func (NoRoom) Error() string { return "no memory for a message" }
 
 // adjust adds n, which may be negative, to the memory that the response holds. It keeps the totals in step: of all
 // responses, of the small ones, and of the response's client. outgoing.mu is held.
-func (x *Share) adjust(n int64) {
+func (x *Quota) adjust(n int64) {
 	o, h := &x.outgoing, &x.holding
 	if h.ended || n == 0 {
 		return
@@ -107,7 +107,7 @@ func (s *Budget) roomForLarge() bool {
 // fits reports whether the response may hold n more bytes. Bytes that AwaitRoom has granted always fit. Small responses
 // have an eighth of the budget to themselves, so that large ones cannot block them. Any other needs room for large
 // responses, and only its first message may exceed responseLimit. outgoing.mu is held.
-func (x *Share) fits(n int64) bool {
+func (x *Quota) fits(n int64) bool {
 	budget, held := x.Limit, x.holding.held-x.holding.prepaid
 	switch {
 	case x.holding.ended:
@@ -122,7 +122,7 @@ func (x *Share) fits(n int64) bool {
 func (s *Budget) responseLimit() int64 { return min(s.Limit/8, 2*MaxReplyBytes) }
 
 // tryHold takes n bytes if they fit; outgoing.mu is held.
-func (x *Share) tryHold(n int64) bool {
+func (x *Quota) tryHold(n int64) bool {
 	if !x.fits(n) {
 		return false
 	}
@@ -131,7 +131,7 @@ func (x *Share) tryHold(n int64) bool {
 }
 
 // spend takes n bytes, first from those that are prepaid; outgoing.mu is held.
-func (x *Share) spend(n int64) {
+func (x *Quota) spend(n int64) {
 	h := &x.holding
 	paid := min(n, h.prepaid)
 	h.prepaid -= paid
@@ -141,7 +141,7 @@ func (x *Share) spend(n int64) {
 
 // HoldMessage takes the memory for one message of a response. The first message may fail with NoRoom; ReplyFull says
 // whether another may follow.
-func (x *Share) HoldMessage(size int) error {
+func (x *Quota) HoldMessage(size int) error {
 	x.outgoing.mu.Lock()
 	defer x.outgoing.mu.Unlock()
 	x.holding.active = true
@@ -156,7 +156,7 @@ func (x *Share) HoldMessage(size int) error {
 }
 
 // Holding reports whether the response has asked for memory.
-func (x *Share) Holding() bool { return x.holding.active }
+func (x *Quota) Holding() bool { return x.holding.active }
 
 // Outgoing is the memory that responses hold.
 func (s *Budget) Outgoing() int64 { return s.outgoing.used.Load() }
@@ -164,7 +164,7 @@ func (s *Budget) Outgoing() int64 { return s.outgoing.used.Load() }
 // WriteBody writes a complete response body of size bytes, which occupies memory bytes until it is written. That memory
 // replaces what the response's messages held in the budget. A small body fits the connection's buffer at once, so it is
 // not counted.
-func (x *Share) WriteBody(size, memory int, write func(io.Writer) error) error {
+func (x *Quota) WriteBody(size, memory int, write func(io.Writer) error) error {
 	if size <= 4<<10 || x.Conn == nil { // as much as net/http buffers for any connection
 		return write(x.W)
 	}
@@ -176,7 +176,7 @@ func (x *Share) WriteBody(size, memory int, write func(io.Writer) error) error {
 }
 
 // endHolding returns all memory that the response holds at the end of the request, and grants it to waiting requests.
-func (x *Share) endHolding() {
+func (x *Quota) endHolding() {
 	if !x.holding.active {
 		return
 	}
@@ -189,7 +189,7 @@ func (x *Share) endHolding() {
 
 // Hold adds n bytes that the response has already allocated to its count, or returns memory if n is negative. It cannot
 // refuse, and reports instead whether the budget has room for more, so that the caller knows when to end the response.
-func (x *Share) Hold(n int) (more bool) {
+func (x *Quota) Hold(n int) (more bool) {
 	x.outgoing.mu.Lock()
 	defer x.outgoing.mu.Unlock()
 	x.holding.active = true
@@ -202,7 +202,7 @@ func (x *Share) Hold(n int) (more bool) {
 
 // Refund returns the memory that AwaitRoom granted and no message has used, for example because another worker took the
 // message meanwhile. Other waiting requests can then have it.
-func (x *Share) Refund() {
+func (x *Quota) Refund() {
 	x.outgoing.mu.Lock()
 	defer x.outgoing.mu.Unlock()
 	x.adjust(-x.holding.prepaid)
@@ -239,7 +239,7 @@ func (s *Budget) grant() {
 // AwaitRoom waits until the budget has granted the request the bytes that it lacked. The request must have dropped its
 // messages, because two requests could otherwise wait for each other's memory. While it waits, it disconnects stalled
 // clients to free theirs. It fails after roomTimeout.
-func (x *Share) AwaitRoom(ctx context.Context, need NoRoom) (err error) {
+func (x *Quota) AwaitRoom(ctx context.Context, need NoRoom) (err error) {
 	o, h := &x.outgoing, &x.holding
 	o.mu.Lock()
 	// Return the memory of the dropped messages. wanted never shrinks, so that each attempt gets at least as much as
@@ -274,7 +274,7 @@ func (x *Share) AwaitRoom(ctx context.Context, need NoRoom) (err error) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.waiting = slices.DeleteFunc(o.waiting, func(other *Share) bool { return other == x })
+	o.waiting = slices.DeleteFunc(o.waiting, func(other *Quota) bool { return other == x })
 	return err
 }
 
@@ -313,13 +313,13 @@ func (s *Budget) roomForBodies(n int64) bool {
 // Transmit calls write for a part of the response, and flushes it; call AllowWrite first. While it runs, a response
 // that holds memory is listed for evictStalled, which disconnects the client if it stops reading and others need that
 // memory.
-func (x *Share) Transmit(write func(io.Writer) error) error {
+func (x *Quota) Transmit(write func(io.Writer) error) error {
 	o, h := &x.outgoing, &x.holding
 	h.written = 0
 	h.progress.Store(time.Now().UnixNano())
 	o.mu.Lock()
 	if o.writing == nil {
-		o.writing = map[*Share]struct{}{}
+		o.writing = map[*Quota]struct{}{}
 	}
 	if h.held > 0 {
 		o.writing[x] = struct{}{}
@@ -338,7 +338,7 @@ func (x *Share) Transmit(write func(io.Writer) error) error {
 
 // writeAndFlush calls write and flushes the response. With TLS, the encrypted records are collected and sent together,
 // which saves system calls. If that last send fails, it closes the connection itself.
-func (x *Share) writeAndFlush(write func(io.Writer) error) (err error) {
+func (x *Quota) writeAndFlush(write func(io.Writer) error) (err error) {
 	x.batch = tlsio.Begin(x.Conn)
 	defer func() { // net/http survives a panic, so that must not keep the buffer
 		if unsent := x.batch.End(); unsent != nil {
@@ -353,7 +353,7 @@ func (x *Share) writeAndFlush(write func(io.Writer) error) (err error) {
 }
 
 // pacedWriter writes to the client, and records its progress, which renews the write deadline.
-type pacedWriter struct{ x *Share }
+type pacedWriter struct{ x *Quota }
 
 // Write writes p in pieces, and records the time whenever the client has taken another stallBytes. evictStalled uses
 // that time to tell a slow client from one that has stopped reading.
@@ -376,7 +376,7 @@ func (w pacedWriter) Write(p []byte) (total int, err error) {
 // and all later ones are replaced by a NoRoom error, so that the request sees no gap in its messages.
 type Intake struct {
 	*native.Inbox
-	x *Share
+	x *Quota
 
 	// guarded by outgoing.mu
 	held   int64
@@ -384,7 +384,7 @@ type Intake struct {
 }
 
 // NewIntake returns an empty inbox. The caller closes it.
-func (x *Share) NewIntake() *Intake {
+func (x *Quota) NewIntake() *Intake {
 	in := &Intake{Inbox: native.NewInbox(), x: x}
 	in.Admit, x.holding.active = in.admit, true
 	in.Reuses, in.Reserve = true, in.reserve

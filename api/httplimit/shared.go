@@ -19,7 +19,7 @@ func (s *Budget) Open() {
 // withinSettling reports whether n more bytes of a request's body are covered by the reserve for settlements, and
 // counts them there. Acks and nacks end jobs and so reduce load, so they must get through when memory is full. One
 // request may use only a quarter of the reserve.
-func (x *Share) withinSettling(n int) bool {
+func (x *Quota) withinSettling(n int) bool {
 	if !x.Settles || x.reserved > settlingBytes/4 {
 		return false
 	}
@@ -30,7 +30,7 @@ func (x *Share) withinSettling(n int) bool {
 // bodyFits reports whether the memory of the whole process has room for the n bytes that the request has just reserved.
 // When memory is short, only small requests and the single largest one may go on, so that large requests cannot all
 // block each other half read.
-func (x *Share) bodyFits(n int) bool {
+func (x *Quota) bodyFits(n int) bool {
 	if x.reserved <= tinyBody {
 		return true
 	}
@@ -45,7 +45,7 @@ func (x *Share) bodyFits(n int) bool {
 // responseFits reports whether the memory of the whole process, and not only this listener's budget, has room for n
 // more bytes of a response that already has held bytes. For the first message, the bytes that were granted in advance
 // are counted already, so they are subtracted.
-func (x *Share) responseFits(held, n int64) bool {
+func (x *Quota) responseFits(held, n int64) bool {
 	if held == 0 {
 		return x.responses.FitsDelivery(n - x.holding.prepaid)
 	}
@@ -54,7 +54,7 @@ func (x *Share) responseFits(held, n int64) bool {
 
 // roomRefusal returns the error for a request that has waited in vain for memory. It names the limit that is to blame:
 // that of the whole process, or else this listener's.
-func (x *Share) roomRefusal(need NoRoom) error {
+func (x *Quota) roomRefusal(need NoRoom) error {
 	if !x.responses.FitsDelivery(int64(need)) {
 		return x.responses.Refuse()
 	}
@@ -64,7 +64,7 @@ func (x *Share) roomRefusal(need NoRoom) error {
 
 // DeliveryReserver returns a native.Inbox.Reserve for a receive, which reserves a delivery's memory before that is
 // allocated. Its messages take copies times their size. HoldMessage then uses what was reserved.
-func (x *Share) DeliveryReserver(copies int64) func(size int) error {
+func (x *Quota) DeliveryReserver(copies int64) func(size int) error {
 	x.holding.active = true
 	return func(size int) error {
 		x.outgoing.mu.Lock()

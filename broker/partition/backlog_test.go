@@ -20,7 +20,7 @@ func TestTheBacklogIsThatOfTheSlowestGroupOrQueue(t *testing.T) {
 		require.ErrorContains(r, r.store(batchOf(r.T, protocol.Prelude{})), "group slow has 3")
 
 		require.NoError(r, r.p.groups.Commit(r.Context(), "slow", 4))
-		require.NoError(r, r.p.BacklogLimiter().CheckShare(backlog.ShareSource{}, 0))
+		require.NoError(r, r.p.BacklogLimiter().CheckOutput(backlog.OutputSource{}, 0))
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{}.WithPaused(true)})
 		require.ErrorContains(r, r.store(batchOf(r.T, protocol.Prelude{})), "queue q has 4 unsettled messages and is paused")
 		require.Equal(r, 4, r.end())

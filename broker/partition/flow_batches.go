@@ -25,14 +25,14 @@ import (
 // on the open batches, appends a large result, and completes the record and its ack.
 func (st *state) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settled) error {
 	var e flow.Ending
-	if err := e.Decode(r.Flow, len(r.Shares)); err != nil {
+	if err := e.Decode(r.Flow, len(r.Outputs)); err != nil {
 		return err
 	}
 	err := q.flows.BeginEnding(ack.Base, r, &e, st.part.rt.Relays.PendingBytes())
 	if err == nil && e.Kind != flow.KindResult {
 		q.meter.Longest.Note(ack.Base, r, &e, st.now)
 	}
-	ack.Reason = e.Reason(flow.Messages(r.Shares...))
+	ack.Reason = e.Reason(flow.Messages(r.Outputs...))
 	return err
 }
 
@@ -41,7 +41,7 @@ func (st *state) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settled) 
 func (st *state) applyFlow(r *txn.Record) error {
 	var e flow.Ending
 	var ack protocol.SettleRecord
-	if err := cmp.Or(e.Decode(r.Flow, len(r.Shares)), ack.Decode(r.Input)); err != nil {
+	if err := cmp.Or(e.Decode(r.Flow, len(r.Outputs)), ack.Decode(r.Input)); err != nil {
 		return err
 	}
 	q := st.queues[ack.Generation]
@@ -49,7 +49,7 @@ func (st *state) applyFlow(r *txn.Record) error {
 		return nil
 	}
 	st.hasFlows = true
-	q.flows.ApplyEnding(ack.Items[0].Base, r, &e, st.part.transactions.OwnShare(r))
+	q.flows.ApplyEnding(ack.Items[0].Base, r, &e, st.part.transactions.OwnOutput(r))
 	return nil
 }
 

@@ -186,7 +186,7 @@ func TestALookupFindsTheCopyOfATransactionUnlessItIsAmbiguous(t *testing.T) {
 				require.NoError(r, batch.Add([]byte("job"), []byte{0}, headers))
 			}
 			redrive := r.peer.forward(1, acking(settingrules.DeadLetterQueue, letter))
-			redrive.Shares[0].Frames = batch.Seal()
+			redrive.Outputs[0].Frames = batch.Seal()
 
 			r.peer.beginOutage(protocol.NoQuorum)
 			require.NoError(r, r.peer.p.transactions.Transact(r.Context(), redrive, nil))

@@ -18,8 +18,8 @@ import (
 
 // forward returns a transaction that stores one message in the peer.
 func (r *running) forward(sequence uint64, in txn.Input) *txn.Request {
-	share := txn.Share{Target: r.peer.target(), Frames: batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer}).Run.Bytes}
-	return &txn.Request{Session: 1, Sequence: sequence, Input: in, Shares: []txn.Share{share}}
+	output := txn.Output{Target: r.peer.target(), Frames: batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer}).Run.Bytes}
+	return &txn.Request{Session: 1, Sequence: sequence, Input: in, Outputs: []txn.Output{output}}
 }
 
 // acking is the input that acks a grant of consumer 1.
@@ -101,7 +101,7 @@ func TestTheMessagesForADeletedTargetAreDropped(t *testing.T) {
 		require.NoError(r, r.p.transactions.Transact(r.Context(), r.forward(1, txn.Input{}), nil))
 		synctest.Wait()
 		require.Zero(r, r.p.transactions.Pending())
-		require.EqualValues(r, 1, r.p.rt.Counts.SharesDropped.Load())
+		require.EqualValues(r, 1, r.p.rt.Counts.OutputsDropped.Load())
 	})
 }
 
@@ -144,18 +144,18 @@ func TestATargetStoresEachPartOfAMixedDeliveryOnce(t *testing.T) {
 	})
 }
 
-func TestAShareIsCheckedBeforeItsTransactionIsDecided(t *testing.T) {
+func TestAnOutputIsCheckedBeforeItsTransactionIsDecided(t *testing.T) {
 	withRunning(t, func(r *running) {
 		distant := batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer | protocol.FlagDeliverAt, DeliverAt: uint64(r.now() + int64(2*protocol.MaxDelay))})
-		_, err := r.p.CheckShare(distant.Run.Bytes)
+		_, err := r.p.CheckOutput(distant.Run.Bytes)
 		require.ErrorIs(r, err, protocol.TooLarge)
 		require.ErrorContains(r, err, r.topic.Name())
 
-		run, err := r.p.CheckShare(batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer}).Run.Bytes)
+		run, err := r.p.CheckOutput(batchOf(r.T, protocol.Prelude{Flags: protocol.FlagProducer}).Run.Bytes)
 		require.NoError(r, err)
 		r.addQueue(1, protocol.SubscriptionSpec{Name: "q"})
-		require.NoError(r, r.p.Admits(run, backlog.ShareSource{}))
+		require.NoError(r, r.p.Admits(run, backlog.OutputSource{}))
 		r.publish("fills the backlog")
-		require.Error(r, r.p.Admits(run, backlog.ShareSource{}))
+		require.Error(r, r.p.Admits(run, backlog.OutputSource{}))
 	}, protocol.Setting{ID: protocol.SettingMaxBacklog, Value: 1})
 }

@@ -61,7 +61,7 @@ func (st *state) AppendAcking(in *txn.Input, r *txn.Record) (txncommit.AckedQueu
 	}
 	// The acks say whether the letters were redriven, and where to. The status of a dead job follows that.
 	if in.Name == settingrules.DeadLetterQueue {
-		reason := txn.RedriveReason(in.Acks, r.Shares)
+		reason := txn.RedriveReason(in.Acks, r.Outputs)
 		for i := range acks.Items {
 			acks.Items[i].Reason = reason
 		}
@@ -108,7 +108,7 @@ func (st *state) NoteRefusedAcks(m *txn.Request, err error) error {
 		return err
 	}
 	q.metered().SeeRefusedWorker(m.Input.Consumer)
-	return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Shares)...)
+	return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Outputs)...)
 }
 
 // ackedQueue is a transactions.AckedQueue.
@@ -122,13 +122,13 @@ func (q ackedQueue) Unlock() {
 	q.refresh(ready)
 }
 
-// Admits reports why the partition would refuse a share now, which is its part of a transaction's messages. The source
-// asks before it decides the transaction, because a target cannot refuse afterwards.
-func (p *Core) Admits(run protocol.Run, source backlog.ShareSource) error {
+// Admits reports why the partition would refuse an output now, which is its part of a transaction's messages. The
+// source asks before it decides the transaction, because a target cannot refuse afterwards.
+func (p *Core) Admits(run protocol.Run, source backlog.OutputSource) error {
 	if err := p.partLog.Unwritable(); err != nil {
 		return err
 	}
-	if err := p.backlog.CheckShare(source, run.Records); err != nil {
+	if err := p.backlog.CheckOutput(source, run.Records); err != nil {
 		return err
 	}
 	if run.Flags&protocol.FlagDeliverAt == 0 {
@@ -136,23 +136,23 @@ func (p *Core) Admits(run protocol.Run, source backlog.ShareSource) error {
 	}
 	st := p.lockState()
 	defer st.Unlock()
-	if err := st.delays.CheckShare(run.Frames, p.memory, source.Consumes); err != nil {
+	if err := st.delays.CheckOutput(run.Frames, p.memory, source.Consumes); err != nil {
 		return p.partLog.At(err)
 	}
 	return nil
 }
 
-// CheckShare verifies the frames of a share against the settings and the schema of the partition's topic. It also works
-// on a node that does not lead the partition.
-func (p *Core) CheckShare(frames []byte) (protocol.Run, error) { return p.checkShare(frames, false) }
+// CheckOutput verifies the frames of an output against the settings and the schema of the partition's topic. It also
+// works on a node that does not lead the partition.
+func (p *Core) CheckOutput(frames []byte) (protocol.Run, error) { return p.checkOutput(frames, false) }
 
-// CheckSteps is CheckShare for the steps with which a job ends.
-func (p *Core) CheckSteps(frames []byte) (protocol.Run, error) { return p.checkShare(frames, true) }
+// CheckSteps is CheckOutput for the steps with which a job ends.
+func (p *Core) CheckSteps(frames []byte) (protocol.Run, error) { return p.checkOutput(frames, true) }
 
-// checkShare applies the rules of a publish to a transaction's messages for this topic: their size, delays and schema.
+// checkOutput applies the rules of a publish to a transaction's messages for this topic: their size, delays and schema.
 // A target cannot refuse them once the transaction is decided, so the source checks first. ofFlow is true for the steps
 // of a job.
-func (p *Core) checkShare(frames []byte, ofFlow bool) (protocol.Run, error) {
+func (p *Core) checkOutput(frames []byte, ofFlow bool) (protocol.Run, error) {
 	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
 	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
 		err = logread.EachFrame(frames, func(f protocol.Frame) error {

@@ -124,7 +124,7 @@ func doTransact(c *conn, r *request) (message, error) {
 	err = c.admitTransaction(topic, m, whole)
 	if err != nil {
 		if len(m.Input.Acks) > 0 {
-			c.noteRefusedSettlement(topic, m.Input.Name, err, txn.TargetTopics(m.Shares)...)
+			c.noteRefusedSettlement(topic, m.Input.Name, err, txn.TargetTopics(m.Outputs)...)
 		}
 		c.noteRefusedTransaction(m, err)
 		c.refundTransaction(len(whole))
@@ -148,7 +148,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		} else {
 			// The refused settlement is noted here too, because the request may not have reached the leader.
 			if len(m.Input.Acks) > 0 {
-				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, code.Of(err), append(txn.TargetTopics(m.Shares), topic)...)
+				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, code.Of(err), append(txn.TargetTopics(m.Outputs), topic)...)
 			}
 			c.noteRefusedTransaction(m, err)
 		}
@@ -186,8 +186,8 @@ func (c *conn) noteRefusedTransaction(m *txn.Request, err error) {
 	}
 	switch why.Code {
 	case protocol.Denied, protocol.TooLarge, protocol.Throttled, protocol.Quota, protocol.SchemaViolation, protocol.NoSpace:
-		for i := range m.Shares {
-			c.server.service.Monitor.NoteRefusal(m.Shares[i].Target.Topic, 1, why)
+		for i := range m.Outputs {
+			c.server.service.Monitor.NoteRefusal(m.Outputs[i].Target.Topic, 1, why)
 		}
 	}
 }
@@ -217,11 +217,11 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, topic)
 		records++
 	}
-	for i := 0; i < len(m.Shares) && err == nil; i++ {
-		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)
+	for i := 0; i < len(m.Outputs) && err == nil; i++ {
+		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Outputs[i].Target.Topic)
 		// A message that is addressed to one queue only needs the rights of a redrive too.
-		if err == nil && txn.Addressed(m.Shares[i].Frames) && !txn.RedrivenForAll(m.Shares[i].Frames) {
-			if refused := c.mayRedrive(m.Shares[i].Target.Topic, m.Shares[i].Frames); refused != nil {
+		if err == nil && txn.Addressed(m.Outputs[i].Frames) && !txn.RedrivenForAll(m.Outputs[i].Frames) {
+			if refused := c.mayRedrive(m.Outputs[i].Target.Topic, m.Outputs[i].Frames); refused != nil {
 				return refused
 			}
 		}

@@ -141,11 +141,11 @@ func TestATransactionForOneSubscriptionNeedsIt(t *testing.T) {
 		p.create("t")
 		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
 		require.NoError(t, err)
-		var shares txn.Builder
+		var outputs txn.Builder
 		var prelude protocol.Prelude
 		prelude.RedriveTo(info.Generation + 1)
-		require.NoError(t, shares.Add(txn.Target{Topic: "t"}, prelude, nil, nil, nil))
-		request, err := (&txn.Request{Shares: shares.Shares()}).Encode()
+		require.NoError(t, outputs.Add(txn.Target{Topic: "t"}, prelude, nil, nil, nil))
+		request, err := (&txn.Request{Outputs: outputs.Outputs()}).Encode()
 		require.NoError(t, err)
 		require.ErrorIs(t, p.refused(p.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), protocol.UnknownSubscription)
 	})

@@ -19,7 +19,7 @@ func wholeTransaction(t *testing.T, in txn.Input, topics ...string) *txn.Part {
 	for _, topic := range topics {
 		require.NoError(t, b.Add(txn.Target{Topic: topic}, protocol.Prelude{}, nil, []byte("x"), nil))
 	}
-	data, err := (&txn.Request{Input: in, Shares: b.Shares()}).Encode()
+	data, err := (&txn.Request{Input: in, Outputs: b.Outputs()}).Encode()
 	require.NoError(t, err)
 	return &txn.Part{Total: uint32(len(data)), Data: data}
 }

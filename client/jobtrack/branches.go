@@ -229,14 +229,14 @@ func (t *Tracker) listAlso(ctx context.Context, step *Step) error {
 	}
 	step.AlsoTotal = int(page.Successors) - 1
 	for _, link := range page.Links {
-		shares := []jobwire.Link{link}
+		outputs := []jobwire.Link{link}
 		if link.Topic != own.Topic {
-			if shares, err = t.inEachQueue(ctx, link); unlessHidden(err) != nil {
+			if outputs, err = t.inEachQueue(ctx, link); unlessHidden(err) != nil {
 				return err
 			}
 		}
-		for _, share := range shares {
-			if err := t.listShare(ctx, step, &share); err != nil {
+		for _, output := range outputs {
+			if err := t.listOutput(ctx, step, &output); err != nil {
 				return err
 			}
 		}
@@ -244,18 +244,18 @@ func (t *Tracker) listAlso(ctx context.Context, step *Step) error {
 	return nil
 }
 
-// listShare adds the status of the step's successors in one partition of a queue to step.Also, up to MaxAlso in all. It
-// skips the successor that the chain follows, which is listed as the next step.
-func (t *Tracker) listShare(ctx context.Context, step *Step, share *jobwire.Link) error {
+// listOutput adds the status of the step's successors in one partition of a queue to step.Also, up to MaxAlso in all.
+// It skips the successor that the chain follows, which is listed as the next step.
+func (t *Tracker) listOutput(ctx context.Context, step *Step, output *jobwire.Link) error {
 	if len(step.Also) == MaxAlso {
 		return nil
 	}
-	page, err := t.branchesOf(ctx, share, false)
+	page, err := t.branchesOf(ctx, output, false)
 	if err != nil {
 		return unlessHidden(err)
 	}
 	successors := page.Links
-	if next := &step.Status.Next; len(successors) > 0 && next.Topic == share.Topic && next.Partition == share.Partition {
+	if next := &step.Status.Next; len(successors) > 0 && next.Topic == output.Topic && next.Partition == output.Partition {
 		// The last successor in this partition is the next step, and is left out.
 		successors = successors[:len(successors)-1]
 	}

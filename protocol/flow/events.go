@@ -46,18 +46,18 @@ func (b *builder) encodeEvents(r txn.Request, events []Step, route Router) ([]by
 
 // encodeEventsOf is encodeEvents with this value of HeaderEmitter; nil = without the header.
 func (b *builder) encodeEventsOf(emitter []byte, r txn.Request, events []Step, route Router) ([]byte, error) {
-	var shares txn.Builder
+	var outputs txn.Builder
 	for i := range events {
-		if err := b.addEvent(&shares, &events[i], emitter, route); err != nil {
+		if err := b.addEvent(&outputs, &events[i], emitter, route); err != nil {
 			return nil, Named(eventName(i), err)
 		}
 	}
-	r.Shares = shares.Shares()
+	r.Outputs = outputs.Outputs()
 	return r.Encode()
 }
 
 // addEvent adds a message that a job emits to the transaction. Unlike a step, it is not addressed to a queue.
-func (b *builder) addEvent(shares *txn.Builder, event *Step, emitter []byte, route Router) (err error) {
+func (b *builder) addEvent(outputs *txn.Builder, event *Step, emitter []byte, route Router) (err error) {
 	if event.Queue != "" {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "an event names no queue; it goes to every queue that wants it"}
 	}
@@ -68,7 +68,7 @@ func (b *builder) addEvent(shares *txn.Builder, event *Step, emitter []byte, rou
 	if err != nil {
 		return err
 	}
-	return shares.Add(event.target, event.Prelude, event.Key, event.Value, headers)
+	return outputs.Add(event.target, event.Prelude, event.Key, event.Value, headers)
 }
 
 // eventHeaders returns the event's headers with HeaderEmitter, unless emitter is nil or there is no room for it: the event
@@ -111,21 +111,21 @@ func EventReason(headers protocol.Headers) string {
 	return reasonEmitter + job.String() + ", in queue " + queue
 }
 
-// EmittedReason is what the trace shows for an ack whose transaction has these shares, such as "emitted 2 events to
-// sales/0 audit/1". The events get their offsets later. It is empty unless the shares are emitted events.
-func EmittedReason(shares []txn.Share) string {
-	if len(shares) == 0 || len(shares[0].Frames) == 0 {
+// EmittedReason is what the trace shows for an ack whose transaction has these outputs, such as "emitted 2 events to
+// sales/0 audit/1". The events get their offsets later. It is empty unless the outputs are emitted events.
+func EmittedReason(outputs []txn.Output) string {
+	if len(outputs) == 0 || len(outputs[0].Frames) == 0 {
 		return ""
 	}
-	first, _ := txn.CutFrame(shares[0].Frames)
+	first, _ := txn.CutFrame(outputs[0].Frames)
 	if records := protocol.Records(first); !records.Next() || EventReason(records.Record.Headers) == "" {
 		return ""
 	}
-	reason := reasonEmitted + display.Count(Messages(shares...), "event") + " to"
-	if len(shares) > maxNamedTargets {
-		return fmt.Sprintf("%s %d partitions", reason, len(shares))
+	reason := reasonEmitted + display.Count(Messages(outputs...), "event") + " to"
+	if len(outputs) > maxNamedTargets {
+		return fmt.Sprintf("%s %d partitions", reason, len(outputs))
 	}
-	for _, s := range shares {
+	for _, s := range outputs {
 		reason += fmt.Sprintf(" %s/%d", s.Target.Topic, s.Target.Partition)
 	}
 	return reason

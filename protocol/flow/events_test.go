@@ -18,16 +18,16 @@ func TestEventsAtTheSizeLimitGoWithoutTheirEmitter(t *testing.T) {
 		request := txn.Request{Input: txn.Input{Name: "billing", Acks: []protocol.SettleItem{{Lease: 1, Records: 1}}}}
 		return plan.Encode(request, "sales", func(string, []byte) (uint32, error) { return 0, nil }, func(string) (uint32, error) { return 1 << 20, nil })
 	}
-	const share = txn.MaxBytes / events
+	const output = txn.MaxBytes / events
 
-	roomy, err := encode(share / 2)
+	roomy, err := encode(output / 2)
 	require.NoError(t, err)
 	require.Equal(t, events, bytes.Count(roomy, []byte(HeaderEmitter)))
 
-	tight, err := encode(share - len(HeaderEmitter+"sales/0@0 billing"))
+	tight, err := encode(output - len(HeaderEmitter+"sales/0@0 billing"))
 	require.NoError(t, err)
 	require.Zero(t, bytes.Count(tight, []byte(HeaderEmitter)))
 
-	_, err = encode(share + 1)
+	_, err = encode(output + 1)
 	require.ErrorIs(t, err, protocol.TooLarge)
 }

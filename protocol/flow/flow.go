@@ -131,51 +131,51 @@ const (
 
 // Ending is the trailer of a transaction that ends a job.
 //
-//	kind u8 | share u32 | queue str | resultIndex u64 | resultBytes u32 | size u32 | result | size u32 | callback
+//	kind u8 | output u32 | queue str | resultIndex u64 | resultBytes u32 | size u32 | result | size u32 | callback
 type Ending struct {
 	Kind Kind
 
-	// With KindThen, the job's handle follows the last message of this share, in this queue.
-	Share uint32
-	Queue string
+	// With KindThen, the job's handle follows the last message of this output, in this queue.
+	Output uint32
+	Queue  string
 
 	// With KindResult, a request has the result. The TXN record has the place of its RESULT records instead.
 	Result      string
 	ResultIndex uint64
 	ResultBytes uint32
 
-	// With KindBatch, a frame with one message. The parts are the transaction's only share, if there are any.
+	// With KindBatch, a frame with one message. The parts are the transaction's only output, if there are any.
 	Callback protocol.Frame
 }
 
 // Encode returns the trailer.
 func (e *Ending) Encode() []byte {
-	b := protocol.AppendStr(txn.AppendU32([]byte{uint8(e.Kind)}, e.Share), e.Queue)
+	b := protocol.AppendStr(txn.AppendU32([]byte{uint8(e.Kind)}, e.Output), e.Queue)
 	b = txn.AppendU32(txn.AppendU64(b, e.ResultIndex), e.ResultBytes)
 	b = append(txn.AppendU32(b, uint32(len(e.Result))), e.Result...)
 	return append(txn.AppendU32(b, uint32(len(e.Callback))), e.Callback...)
 }
 
-// Decode reads the trailer of a transaction, and checks that its kind fits the number of the transaction's shares.
+// Decode reads the trailer of a transaction, and checks that its kind fits the number of the transaction's outputs.
 // Callback aliases src.
-func (e *Ending) Decode(src []byte, shares int) error {
+func (e *Ending) Decode(src []byte, outputs int) error {
 	f := protocol.FieldsOf(src)
-	*e = Ending{Kind: Kind(f.U8()), Share: f.U32(), Queue: f.Str(), ResultIndex: f.U64(), ResultBytes: f.U32()}
+	*e = Ending{Kind: Kind(f.U8()), Output: f.U32(), Queue: f.Str(), ResultIndex: f.U64(), ResultBytes: f.U32()}
 	e.Result = string(f.Take(int(f.U32())))
 	e.Callback = f.Take(int(f.U32()))
 	if err := f.Done("ending of a job"); err != nil {
 		return err
 	}
-	// A result publishes nothing, successors name the share with which the flow continues, and a batch stays in one
+	// A result publishes nothing, successors name the output with which the flow continues, and a batch stays in one
 	// partition.
 	fits := false
 	switch e.Kind {
 	case KindResult:
-		fits = shares == 0
+		fits = outputs == 0
 	case KindThen:
-		fits = int(e.Share) < shares
+		fits = int(e.Output) < outputs
 	case KindBatch:
-		fits = shares <= 1
+		fits = outputs <= 1
 	}
 	hasCallback := len(e.Callback) > 0
 	if !fits || hasCallback != (e.Kind == KindBatch) || e.Result != "" && e.Kind != KindResult {
@@ -243,9 +243,9 @@ func ParentIn(e *protocol.TraceEvent) string {
 	return parent
 }
 
-// Messages counts the messages of shares whose framing is valid.
-func Messages(shares ...txn.Share) (n uint64) {
-	for _, s := range shares {
+// Messages counts the messages of outputs whose framing is valid.
+func Messages(outputs ...txn.Output) (n uint64) {
+	for _, s := range outputs {
 		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
 			f, rest = txn.CutFrame(rest)
 			n += uint64(f.Header().RecordCount())

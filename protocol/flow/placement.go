@@ -30,19 +30,19 @@ type Placement struct {
 	MustInherit bool
 }
 
-// Changes reports whether Apply may alter the steps in shares: they inherit a key or a priority, or some must be moved
+// Changes reports whether Apply may alter the steps in outputs: they inherit a key or a priority, or some must be moved
 // back to the job's partition. If not, the caller can skip rebuilding their frames.
-func (p *Placement) Changes(shares []txn.Share, e *Ending) bool {
-	leavesHome := func(s txn.Share) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
+func (p *Placement) Changes(outputs []txn.Output, e *Ending) bool {
+	leavesHome := func(s txn.Output) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
 	inherits := p.Key != nil || p.Lane != protocol.LaneNormal || len(p.PartitionsElsewhere) > 0
 	if inherits && !p.MustInherit {
-		inherits = !slices.ContainsFunc(shares, hasCodec) && !hasCodec(txn.Share{Frames: e.Callback})
+		inherits = !slices.ContainsFunc(outputs, hasCodec) && !hasCodec(txn.Output{Frames: e.Callback})
 	}
-	return inherits || p.StayHome && slices.ContainsFunc(shares, leavesHome)
+	return inherits || p.StayHome && slices.ContainsFunc(outputs, leavesHome)
 }
 
-// hasCodec reports whether a share has a frame whose messages only the application can read.
-func hasCodec(s txn.Share) bool {
+// hasCodec reports whether an output has a frame whose messages only the application can read.
+func hasCodec(s txn.Output) bool {
 	for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
 		f, rest = txn.CutFrame(rest)
 		if it := protocol.Records(f); !it.Next() {
@@ -53,14 +53,14 @@ func hasCodec(s txn.Share) bool {
 }
 
 // Apply gives a job's steps the key and priority that they inherit, moves them to the partitions where they must run,
-// and returns the new shares, which are the frames for each partition. It updates e too: a batch's callback is placed
-// likewise, and for successors e.Share names the new share of the last one, which the flow follows. The shares must
+// and returns the new outputs, which are the frames for each partition. It updates e too: a batch's callback is placed
+// likewise, and for successors e.Output names the new output of the last one, which the flow follows. The outputs must
 // have been verified.
 //
 // Errors: BadRequest, TooLarge.
-func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
+func (p *Placement) Apply(outputs []txn.Output, e *Ending) ([]txn.Output, error) {
 	if e.Kind == KindBatch {
-		callback, _, err := p.rebuild([]txn.Share{{Target: p.Home, Frames: e.Callback}})
+		callback, _, err := p.rebuild([]txn.Output{{Target: p.Home, Frames: e.Callback}})
 		if err != nil {
 			return nil, err
 		}
@@ -69,24 +69,24 @@ func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
 		if p.KeylessParts {
 			ofParts.Key = nil
 		}
-		parts, _, err := ofParts.rebuild(shares)
+		parts, _, err := ofParts.rebuild(outputs)
 		return parts, err
 	}
-	followedLast := slices.Concat(shares[:e.Share], shares[e.Share+1:], shares[e.Share:e.Share+1])
+	followedLast := slices.Concat(outputs[:e.Output], outputs[e.Output+1:], outputs[e.Output:e.Output+1])
 	placed, last, err := p.rebuild(followedLast)
 	if err != nil {
 		return nil, err
 	}
-	e.Share = shareOf(placed, last)
+	e.Output = outputOf(placed, last)
 	return placed, nil
 }
 
-// rebuild passes every step of the shares through place, and encodes the results as new shares. It also returns the
+// rebuild passes every step of the outputs through place, and encodes the results as new outputs. It also returns the
 // partition of the last step. It fails if a step could not be read, as with an application's own codec.
-func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Target, err error) {
+func (p *Placement) rebuild(outputs []txn.Output) (placed []txn.Output, last txn.Target, err error) {
 	b := txn.Builder{Flow: true}
-	remaining := Messages(shares...)
-	for _, s := range shares {
+	remaining := Messages(outputs...)
+	for _, s := range outputs {
 		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
 			f, rest = txn.CutFrame(rest)
 			for it := protocol.Records(f); it.Next(); {
@@ -99,8 +99,8 @@ func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Ta
 			}
 		}
 	}
-	placed = b.Shares()
-	if Messages(placed...) != Messages(shares...) {
+	placed = b.Outputs()
+	if Messages(placed...) != Messages(outputs...) {
 		return nil, last, Refusal("steps must be plain messages, without an application's codec")
 	}
 	return placed, last, nil
@@ -131,6 +131,6 @@ func (p *Placement) place(s *Step, to txn.Target, followed bool) txn.Target {
 	return to
 }
 
-func shareOf(shares []txn.Share, to txn.Target) uint32 {
-	return uint32(slices.IndexFunc(shares, func(s txn.Share) bool { return s.Target == to }))
+func outputOf(outputs []txn.Output, to txn.Target) uint32 {
+	return uint32(slices.IndexFunc(outputs, func(s txn.Output) bool { return s.Target == to }))
 }

@@ -13,17 +13,17 @@ func TestStepsWithACodecAreRefusedOnlyIfTheyMustInherit(t *testing.T) {
 	p := Placement{Home: txn.Target{Topic: "t"}, Key: []byte("k"), Lane: protocol.LaneNormal}
 	var b txn.Builder
 	require.NoError(t, b.Add(p.Home, protocol.Prelude{}, nil, []byte("step"), nil))
-	shares := b.Shares()
+	outputs := b.Outputs()
 	then := &Ending{Kind: KindThen}
-	require.True(t, p.Changes(shares, then))
+	require.True(t, p.Changes(outputs, then))
 
-	shares[0].Frames[protocol.HeaderSize] |= 3 << 4 // an application's codec
-	require.False(t, p.Changes(shares, then))
-	require.False(t, p.Changes(nil, &Ending{Kind: KindBatch, Callback: shares[0].Frames}))
+	outputs[0].Frames[protocol.HeaderSize] |= 3 << 4 // an application's codec
+	require.False(t, p.Changes(outputs, then))
+	require.False(t, p.Changes(nil, &Ending{Kind: KindBatch, Callback: outputs[0].Frames}))
 
 	p.MustInherit = true
-	require.True(t, p.Changes(shares, then))
-	_, err := p.Apply(shares, then)
+	require.True(t, p.Changes(outputs, then))
+	_, err := p.Apply(outputs, then)
 	require.ErrorContains(t, err, "plain messages")
 }
 
@@ -36,7 +36,7 @@ func TestDelayedAndImmediateStepsReachAnotherNodeTogether(t *testing.T) {
 		sent := txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: frames}}}
 		return new(txn.Delivery).Decode(sent.AppendTo(nil))
 	}
-	frames := Address(b.Shares()[0].Frames, Recipient(7), true)
+	frames := Address(b.Outputs()[0].Frames, Recipient(7), true)
 	require.NoError(t, relay(frames))
 	require.Error(t, relay(frames[:len(frames)-1]))
 }

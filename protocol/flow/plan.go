@@ -43,7 +43,7 @@ type SizeLimit func(topic string) (uint32, error)
 // Errors: BadRequest, TooLarge, those of route and limit.
 func (p *Plan) Encode(r txn.Request, topic string, route Router, limit SizeLimit) ([]byte, error) {
 	job := protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Input.Acks[0].Base}
-	b := builder{job: job, queue: r.Input.Name, parent: []byte(job.String()), shares: txn.Builder{Flow: true}, limit: limit}
+	b := builder{job: job, queue: r.Input.Name, parent: []byte(job.String()), outputs: txn.Builder{Flow: true}, limit: limit}
 	// Events are ordinary messages, which do not continue the job's flow.
 	if p.Events {
 		return b.encodeEvents(r, p.Steps, route)
@@ -60,7 +60,7 @@ func (p *Plan) Encode(r txn.Request, topic string, route Router, limit SizeLimit
 	if err != nil {
 		return nil, err
 	}
-	r.Shares, r.Flow = b.shares.Shares(), e.Encode()
+	r.Outputs, r.Flow = b.outputs.Outputs(), e.Encode()
 	return r.Encode()
 }
 
@@ -83,13 +83,13 @@ type builder struct {
 	job     protocol.Address
 	queue   string
 	parent  []byte // the value of HeaderParent
-	shares  txn.Builder
+	outputs txn.Builder
 	headers protocol.Headers // scratch
 	limit   SizeLimit
 }
 
 // then adds the successors of a job to the transaction. The flow continues with the last of them, so the ending names
-// its share and queue.
+// its output and queue.
 func (b *builder) then(steps []Step, route Router, e *Ending) error {
 	if len(steps) == 0 {
 		return Refusal("there is no successor; ack the job instead")
@@ -99,14 +99,14 @@ func (b *builder) then(steps []Step, route Router, e *Ending) error {
 		s := &steps[i]
 		to, err := b.targetOf(s, route)
 		if err == nil {
-			err = b.add(&b.shares, to, s)
+			err = b.add(&b.outputs, to, s)
 		}
 		if err != nil {
 			return Named(stepName(KindThen, i), err)
 		}
 		last, e.Queue = to, cmp.Or(s.Queue, b.queue)
 	}
-	e.Share = shareOf(b.shares.Shares(), last)
+	e.Output = outputOf(b.outputs.Outputs(), last)
 	return protocol.ValidGroup(e.Queue)
 }
 
@@ -138,7 +138,7 @@ func (b *builder) targetOf(s *Step, route Router) (to txn.Target, err error) {
 // the broker stores it only when the parts have ended.
 func (b *builder) batch(parts []Step, callback *Step, e *Ending) error {
 	for i := range parts {
-		if err := b.addHere(&b.shares, &parts[i], "continue with a job in the other queue, and let that return the batch"); err != nil {
+		if err := b.addHere(&b.outputs, &parts[i], "continue with a job in the other queue, and let that return the batch"); err != nil {
 			return Named(stepName(KindBatch, i), err)
 		}
 	}
@@ -146,22 +146,22 @@ func (b *builder) batch(parts []Step, callback *Step, e *Ending) error {
 	if err := b.addHere(&alone, callback, "keep the callback in this queue, and let it return Then with a step in the other"); err != nil {
 		return Named(TheCallback, err)
 	}
-	e.Callback = alone.Shares()[0].Frames
+	e.Callback = alone.Outputs()[0].Frames
 	return nil
 }
 
 // addHere adds a part or the callback of a batch, which must run in the partition and queue of the job that returns the
 // batch. A step that names another topic or queue is refused, with advice as the remedy.
-func (b *builder) addHere(shares *txn.Builder, s *Step, advice string) error {
+func (b *builder) addHere(outputs *txn.Builder, s *Step, advice string) error {
 	if cmp.Or(s.Topic, b.job.Topic) != b.job.Topic || cmp.Or(s.Queue, b.queue) != b.queue {
 		return Refusal("a batch runs in the queue of the job that returns it, %q of %s; %s", b.queue, b.job.Topic, advice)
 	}
-	return b.add(shares, txn.Target{Topic: b.job.Topic, Partition: b.job.Partition}, s)
+	return b.add(outputs, txn.Target{Topic: b.job.Topic, Partition: b.job.Partition}, s)
 }
 
-// add adds a step to the share for the partition to, with the header that names the job which returned it. It refuses a
-// step that sets one of the flow's own headers. It also notes the partition in s, for Plan.Explain.
-func (b *builder) add(shares *txn.Builder, to txn.Target, s *Step) (err error) {
+// add adds a step to the output for the partition to, with the header that names the job which returned it. It refuses
+// a step that sets one of the flow's own headers. It also notes the partition in s, for Plan.Explain.
+func (b *builder) add(outputs *txn.Builder, to txn.Target, s *Step) (err error) {
 	for _, name := range [...]string{HeaderParent, HeaderParts, HeaderBatch} {
 		if _, has := s.Headers.Get(name); has {
 			return Refusal("the header %s is reserved", name)
@@ -171,7 +171,7 @@ func (b *builder) add(shares *txn.Builder, to txn.Target, s *Step) (err error) {
 		return err
 	}
 	s.target = to
-	return shares.Add(to, s.Prelude, s.Key, s.Value, b.headers)
+	return outputs.Add(to, s.Prelude, s.Key, s.Value, b.headers)
 }
 
 // TheCallback is the name of a callback in refusals.

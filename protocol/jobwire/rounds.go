@@ -25,10 +25,11 @@ func PackKeys(s *protocol.PoolStatus, keys [protocol.Lanes]int) {
 // Rounds chooses among the partitions of a fair queue. In each round of a lane, a partition delivers in proportion to
 // its waiting keys, so that a key's share does not depend on its partition. The zero value is ready for use.
 type Rounds struct {
-	shares [protocol.Lanes][]share // by partition
+	tallies [protocol.Lanes][]tally // by partition
 }
 
-type share struct {
+// tally is what one partition has waiting, and has delivered, in the round of one lane.
+type tally struct {
 	reported int // keys in the last status
 	keys     int // the most that were reported in this round; a key that has finished has still used a turn
 	taken    int // messages of this round; negative if some are owed from the last one
@@ -37,7 +38,7 @@ type share struct {
 // quota returns how many messages the partition may deliver in one round, in proportion to its part of the total
 // waiting keys. That is usually one for each key. If window, the consumer's largest request, has room for more, each
 // key gets several. With very many keys, it is scaled down so that the round stays short.
-func (s *share) quota(total, window int) int {
+func (s *tally) quota(total, window int) int {
 	keys, longest := max(s.keys, 1), max(window, longestRound)
 	if total > longest {
 		return max(1, int(int64(keys)*int64(longest)/int64(total)))
@@ -45,12 +46,12 @@ func (s *share) quota(total, window int) int {
 	return keys * max(1, window/total)
 }
 
-// of returns the shares of a lane's first n partitions.
-func (r *Rounds) of(lane protocol.Lane, n int) []share {
-	for len(r.shares[lane]) < n {
-		r.shares[lane] = append(r.shares[lane], share{})
+// of returns the tallies of a lane's first n partitions.
+func (r *Rounds) of(lane protocol.Lane, n int) []tally {
+	for len(r.tallies[lane]) < n {
+		r.tallies[lane] = append(r.tallies[lane], tally{})
 	}
-	return r.shares[lane][:n]
+	return r.tallies[lane][:n]
 }
 
 // Report unpacks a partition's status that PackKeys has encoded. It records the number of waiting keys of each lane,
@@ -70,14 +71,14 @@ func (r *Rounds) Report(partition int, status *protocol.PoolStatus) (ready [prot
 // partition missed is owed to it in the next round. If only one partition has messages, it has no limit. window is the
 // consumer's largest request, and state describes a partition.
 func (r *Rounds) Pick(lane protocol.Lane, partitions, window int, state func(partition int) (ready, busy bool)) (partition, most int) {
-	shares := r.of(lane, partitions)
+	tallies := r.of(lane, partitions)
 	// total is the weight of the partitions that have messages, present is their number, and first is the first of them
 	// that is not busy.
 	total, present, first := 0, 0, -1
-	for i := range shares {
+	for i := range tallies {
 		ready, busy := state(i)
 		if ready {
-			total += max(shares[i].keys, 1)
+			total += max(tallies[i].keys, 1)
 			present++
 		}
 		if ready && !busy && first < 0 {
@@ -90,7 +91,7 @@ func (r *Rounds) Pick(lane protocol.Lane, partitions, window int, state func(par
 	// Find a partition that still has quota left in this round.
 	for i := first; i < partitions; i++ {
 		ready, busy := state(i)
-		left := shares[i].quota(total, window) - shares[i].taken
+		left := tallies[i].quota(total, window) - tallies[i].taken
 		if !ready || busy || left <= 0 {
 			continue
 		}
@@ -102,8 +103,8 @@ func (r *Rounds) Pick(lane protocol.Lane, partitions, window int, state func(par
 		return i, left
 	}
 	// There is none, so the next round begins. The unused quota of a ready partition is carried over as a negative taken.
-	for i := range shares {
-		s, owed := &shares[i], 0
+	for i := range tallies {
+		s, owed := &tallies[i], 0
 		if ready, _ := state(i); ready && present > 1 {
 			quota := s.quota(total, window)
 			owed = min(max(quota-s.taken, 0), quota)
@@ -113,8 +114,8 @@ func (r *Rounds) Pick(lane protocol.Lane, partitions, window int, state func(par
 	if present == 1 {
 		return first, math.MaxInt
 	}
-	return first, shares[first].quota(total, window)
+	return first, tallies[first].quota(total, window)
 }
 
 // Charge counts n messages that were requested from the partition that Pick returned.
-func (r *Rounds) Charge(lane protocol.Lane, partition, n int) { r.shares[lane][partition].taken += n }
+func (r *Rounds) Charge(lane protocol.Lane, partition, n int) { r.tallies[lane][partition].taken += n }

@@ -11,17 +11,17 @@ import (
 // frameBytes is the size at which a frame is closed, as for a producer's batches.
 const frameBytes = 256 << 10
 
-// Builder packs messages into shares. The zero value is ready.
+// Builder packs messages into outputs. The zero value is ready.
 type Builder struct {
 	Flow bool // the limit is MaxFlowBytes
 
-	shares []Share
-	open   []protocol.Batch // of each share
-	places map[Target]int
-	size   int
+	outputs []Output
+	open    []protocol.Batch // of each output
+	places  map[Target]int
+	size    int
 }
 
-// Add copies a message into the share for the partition to. Consecutive messages with the same prelude go into one
+// Add copies a message into the output for the partition to. Consecutive messages with the same prelude go into one
 // frame, up to frameBytes. A delayed message gets a frame of its own, and so its own ticket.
 //
 // Errors: TooLarge, and those of protocol.Batch.Add.
@@ -36,8 +36,8 @@ func (b *Builder) Add(to Target, prelude protocol.Prelude, key, value []byte, he
 		if b.places == nil {
 			b.places = make(map[Target]int)
 		}
-		i, b.places[to] = len(b.shares), len(b.shares)
-		b.shares, b.open = append(b.shares, Share{Target: to}), append(b.open, protocol.Batch{})
+		i, b.places[to] = len(b.outputs), len(b.outputs)
+		b.outputs, b.open = append(b.outputs, Output{Target: to}), append(b.open, protocol.Batch{})
 	}
 	// The frames of a transaction must have producer fields, which are all zero in the request.
 	prelude.Flags |= protocol.FlagProducer
@@ -49,45 +49,45 @@ func (b *Builder) Add(to Target, prelude protocol.Prelude, key, value []byte, he
 	return batch.Add(key, value, headers)
 }
 
-// seal closes the frame that is being filled for share i, if it has messages, and appends it to the share.
+// seal closes the frame that is being filled for output i, if it has messages, and appends it to the output.
 func (b *Builder) seal(i int) {
 	if batch := &b.open[i]; batch.Len() > 0 {
-		b.shares[i].Frames = append(b.shares[i].Frames, batch.Seal()...)
+		b.outputs[i].Frames = append(b.outputs[i].Frames, batch.Seal()...)
 		batch.Reset()
 	}
 }
 
-// Shares returns the shares in the order of their first messages.
-func (b *Builder) Shares() []Share {
-	for i := range b.shares {
+// Outputs returns the outputs in the order of their first messages.
+func (b *Builder) Outputs() []Output {
+	for i := range b.outputs {
 		b.seal(i)
 	}
-	return b.shares
+	return b.outputs
 }
 
 // NamesMessage reports whether a refusal is for one message of a transaction, as those by a schema and by require_match are.
-// Actual is then the index of its share, and From its number in that.
+// Actual is then the index of its output, and From its number in that.
 func NamesMessage(e *protocol.Error) bool {
 	return e.Code == protocol.SchemaViolation || e.Code == protocol.NoDestination && e.From < e.To
 }
 
-// Violator finds the message that a transaction was refused for. The refusal names it by its share and its position in
-// that share. Violator translates that back to the order in which the n messages were added to a Builder, given the
+// Violator finds the message that a transaction was refused for. The refusal names it by its output and its position in
+// that output. Violator translates that back to the order in which the n messages were added to a Builder, given the
 // target of each.
 func Violator(err error, n int, target func(i int) Target) (i int, ok bool) {
 	e, ok := errors.AsType[*protocol.Error](err)
 	if !ok || !NamesMessage(e) {
 		return 0, false
 	}
-	// shares numbers the targets in the order in which they first appear. before counts down the earlier messages of the
-	// refused share.
-	shares, before := make(map[Target]uint64), e.From
+	// outputs numbers the targets in the order in which they first appear. before counts down the earlier messages of the
+	// refused output.
+	outputs, before := make(map[Target]uint64), e.From
 	for i := range n {
 		to := target(i)
-		if _, known := shares[to]; !known {
-			shares[to] = uint64(len(shares))
+		if _, known := outputs[to]; !known {
+			outputs[to] = uint64(len(outputs))
 		}
-		if shares[to] != e.Actual {
+		if outputs[to] != e.Actual {
 			continue
 		}
 		if before == 0 {

@@ -8,7 +8,7 @@ import (
 )
 
 // A producer's transaction writes its messages in place. In each of its partitions, it lies between two markers, which
-// its coordinator relays as shares:
+// its coordinator relays as outputs:
 //
 //	TXN_BEGIN ── message frames and TXN_PENDING records of the producer, among those of others ── TXN_END
 
@@ -129,7 +129,7 @@ func ReadPending(r *protocol.Fields) (m Pending) {
 	return m
 }
 
-// IsMarker reports whether the frames of a share are one TXN_BEGIN or TXN_END record.
+// IsMarker reports whether the frames of an output are one TXN_BEGIN or TXN_END record.
 func IsMarker(frames []byte) bool {
 	n, err := protocol.SizeStored(frames, protocol.MaxDataFrame)
 	if err != nil || n == 0 || n != len(frames) {

@@ -20,8 +20,8 @@ type Record struct {
 	Opcode protocol.ControlOpcode // ControlSettle, ControlOffset, ControlTxnID, or ControlNone without input
 	Input  []byte                 // the body of such a record
 
-	Shares []Share
-	Flow   []byte // see Request
+	Outputs []Output
+	Flow    []byte // see Request
 }
 
 const MinTarget = minSizeTarget // bytes of a target without its name
@@ -38,14 +38,14 @@ func ReadTarget(r *protocol.Fields) (m Target) {
 // Frame returns the TXN record. It may be larger than other control records.
 func (m *Record) Frame() protocol.Frame {
 	size := protocol.MinFrame + 47 + len(m.Input) + len(m.Flow)
-	for i := range m.Shares {
-		size += MinTarget + 4 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
+	for i := range m.Outputs {
+		size += MinTarget + 4 + len(m.Outputs[i].Target.Topic) + len(m.Outputs[i].Frames)
 	}
 	b := beginLarge(make([]byte, 0, size), protocol.ControlTxn)
 	b = AppendU64(b, m.Source, m.Serial, m.Session, m.Sequence)
-	b = AppendU32(appendBytes(binary.BigEndian.AppendUint16(b, uint16(m.Opcode)), m.Input), uint32(len(m.Shares)))
-	for i := range m.Shares {
-		b = appendBytes(AppendTarget(b, m.Shares[i].Target), m.Shares[i].Frames)
+	b = AppendU32(appendBytes(binary.BigEndian.AppendUint16(b, uint16(m.Opcode)), m.Input), uint32(len(m.Outputs)))
+	for i := range m.Outputs {
+		b = appendBytes(AppendTarget(b, m.Outputs[i].Target), m.Outputs[i].Frames)
 	}
 	return sealLarge(appendFlow(b, m.Flow))
 }
@@ -66,12 +66,12 @@ func sealLarge(b []byte) protocol.Frame {
 	return f
 }
 
-// Decode reads the body from src, which Input and the shares then alias.
+// Decode reads the body from src, which Input and the outputs then alias.
 func (m *Record) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	*m = Record{Source: r.U64(), Serial: r.U64(), Session: r.U64(), Sequence: r.U64(), Opcode: protocol.ControlOpcode(r.U16()), Input: readBytes(&r)}
 	for range r.Count(math.MaxInt32, MinTarget+4) {
-		m.Shares = append(m.Shares, Share{ReadTarget(&r), readBytes(&r)})
+		m.Outputs = append(m.Outputs, Output{ReadTarget(&r), readBytes(&r)})
 	}
 	m.Flow = readFlow(&r)
 	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset || m.Opcode == protocol.ControlTxnID
@@ -100,7 +100,8 @@ func (m *Record) InputAt(f protocol.Frame) protocol.Frame {
 	return input
 }
 
-// Done says that a target needs no share up to a serial any more. The body of a TXN_DONE record is one or more of them.
+// Done says that a target needs no output up to a serial any more. The body of a TXN_DONE record is one or more of
+// them.
 //
 //	target | serial u64
 type Done struct {
@@ -135,7 +136,7 @@ type Source struct {
 	Partition uint32
 }
 
-// Parcel is a share on its way to its target.
+// Parcel is an output on its way to its target.
 type Parcel struct {
 	Serial uint64
 	Frames []byte

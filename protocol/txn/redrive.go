@@ -5,7 +5,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-// Addressed reports whether the frames of a share say that they are for one queue each, as redriven messages do. It
+// Addressed reports whether the frames of an output say that they are for one queue each, as redriven messages do. It
 // reads only the first frame's flags, and is safe on frames that are not verified yet. Verify then requires the same of
 // the others.
 func Addressed(frames []byte) bool {
@@ -34,7 +34,7 @@ const MaxRedriven = 100
 // RedriveReason recognizes a transaction that redrives dead letters, and returns the reason to record with their acks.
 // Such a transaction publishes as many messages as it acks, all to one topic and marked as redriven. For any other, the
 // result is "". The reason names only the topic, because the copies get their offsets later.
-func RedriveReason(acks []protocol.SettleItem, shares []Share) string {
+func RedriveReason(acks []protocol.SettleItem, outputs []Output) string {
 	var letters, copies uint64
 	for i := range acks {
 		letters += uint64(acks[i].Records)
@@ -43,13 +43,13 @@ func RedriveReason(acks []protocol.SettleItem, shares []Share) string {
 		return ""
 	}
 	marked := false
-	for _, s := range shares {
+	for _, s := range outputs {
 		run, err := Verify(s.Frames, protocol.MaxMessageBytes)
-		if err != nil || s.Target.Topic != shares[0].Target.Topic {
+		if err != nil || s.Target.Topic != outputs[0].Target.Topic {
 			return ""
 		}
 		// A copy is recognized by its redrive counter, or by being addressed to queues. The first message stands for
-		// its share.
+		// its output.
 		first, _ := CutFrame(s.Frames)
 		it := protocol.Records(first)
 		it.Next()
@@ -60,5 +60,5 @@ func RedriveReason(acks []protocol.SettleItem, shares []Share) string {
 	if !marked || copies != letters {
 		return ""
 	}
-	return jobwire.ReasonRedriven + shares[0].Target.Topic
+	return jobwire.ReasonRedriven + outputs[0].Target.Topic
 }

@@ -17,7 +17,7 @@ func TestLettersCountAsRedrivenOnlyIfEachHasACopyInOneTopic(t *testing.T) {
 		for _, topic := range topics {
 			require.NoError(t, b.Add(Target{Topic: topic}, protocol.Prelude{}, nil, []byte("v"), headers))
 		}
-		return RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Shares())
+		return RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Outputs())
 	}
 	require.Equal(t, jobwire.ReasonRedriven+"a", reason(redriven, "a", "a"))
 	require.Empty(t, reason(redriven, "a"))

@@ -48,9 +48,9 @@ type Request struct {
 	TopicID   uint64 // the id that the source topic must have; 0 = any
 	Partition uint32 // the source
 
-	Input  Input
-	Shares []Share
-	Flow   []byte // the flow.Ending of the one job that Input acks; nil = an ordinary transaction
+	Input   Input
+	Outputs []Output
+	Flow    []byte // the flow.Ending of the one job that Input acks; nil = an ordinary transaction
 
 	// Emitted limits the messages for the source's topic as those of rpc.RunEmitted are limited. It excludes Flow.
 	Emitted bool
@@ -76,20 +76,20 @@ type Target struct {
 	Partition uint32
 }
 
-// Share is the messages of a transaction for one target. Their frames have producer fields that are all zero, which
+// Output is the messages of a transaction for one target. Their frames have producer fields that are all zero, which
 // PRODUCE refuses, so a log shows which frames were relayed.
-type Share struct {
+type Output struct {
 	Target Target
 	Frames []byte
 }
 
 // size returns an upper bound of the encoded request's length, to check the limits before encoding and to size the
-// buffer. The numbers are the fixed bytes of the request, of an ack, of a share and of the trailer.
+// buffer. The numbers are the fixed bytes of the request, of an ack, of an output and of the trailer.
 func (m *Request) size() int {
 	in := &m.Input
 	size := 66 + len(in.Name) + 20*len(in.Acks)
-	for i := range m.Shares {
-		size += 10 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
+	for i := range m.Outputs {
+		size += 10 + len(m.Outputs[i].Target.Topic) + len(m.Outputs[i].Frames)
 	}
 	if m.Flow != nil {
 		size += 5 + len(m.Flow)
@@ -102,7 +102,7 @@ func (m *Request) size() int {
 
 // CheckLimits refuses a request that is too large.
 func CheckLimits(m *Request) error {
-	return m.Input.checkLimits(len(m.Shares), m.size(), m.Flow != nil)
+	return m.Input.checkLimits(len(m.Outputs), m.size(), m.Flow != nil)
 }
 
 // Encode returns the request's bytes.
@@ -118,9 +118,9 @@ func (m *Request) Encode() ([]byte, error) {
 	for i := range in.Acks {
 		dst = AppendU32(AppendU64(dst, in.Acks[i].Lease, in.Acks[i].Base), in.Acks[i].Records)
 	}
-	dst = AppendU32(AppendU64(AppendU32(dst, in.Epoch), in.From, in.To), uint32(len(m.Shares)))
-	for i := range m.Shares {
-		s := &m.Shares[i]
+	dst = AppendU32(AppendU64(AppendU32(dst, in.Epoch), in.From, in.To), uint32(len(m.Outputs)))
+	for i := range m.Outputs {
+		s := &m.Outputs[i]
 		dst = appendBytes(AppendU32(protocol.AppendStr(dst, s.Target.Topic), s.Target.Partition), s.Frames)
 	}
 	// A request ends with either this tag or the trailer of a flow.
@@ -150,7 +150,7 @@ func Precheck(in *Input, n, size int, target func(i int) (to Target, named bool)
 			return err
 		}
 		// Fewer messages cannot exceed the limit on targets, so they need no counting.
-		if n > MaxShares {
+		if n > MaxTargets {
 			topics[to.Topic] = topics[to.Topic] || named
 			if named {
 				partitions[to] = true
@@ -165,8 +165,8 @@ func Precheck(in *Input, n, size int, target func(i int) (to Target, named bool)
 // job with a result or steps.
 func (in *Input) checkLimits(targets, size int, flow bool) error {
 	switch {
-	case targets > MaxShares:
-		return tooLarge("target partitions of a transaction", targets, MaxShares, "transaction_targets")
+	case targets > MaxTargets:
+		return tooLarge("target partitions of a transaction", targets, MaxTargets, "transaction_targets")
 	case len(in.Acks) > MaxAcks:
 		return tooLarge("ranges of messages that a transaction acks", len(in.Acks), MaxAcks, "transaction_acks")
 	}
@@ -174,7 +174,7 @@ func (in *Input) checkLimits(targets, size int, flow bool) error {
 }
 
 // Decode reads and validates a request for the source topic, except for the content of its frames. It returns the
-// number of messages. The shares alias src.
+// number of messages. The outputs alias src.
 //
 // Errors: BadRequest, BadName, BadFrame, TooLarge.
 func (m *Request) Decode(source string, src []byte) (records uint64, err error) {
@@ -188,15 +188,15 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 	// After too many acks the rest cannot be located, so it is not read.
 	if len(in.Acks) <= MaxAcks {
 		in.Epoch, in.From, in.To = r.U32(), r.U64(), r.U64()
-		for range min(r.Count(math.MaxInt32, 10), MaxShares+1) {
-			m.Shares = append(m.Shares, Share{Target{Topic: r.Str(), Partition: r.U32()}, readBytes(&r)})
+		for range min(r.Count(math.MaxInt32, 10), MaxTargets+1) {
+			m.Outputs = append(m.Outputs, Output{Target{Topic: r.Str(), Partition: r.U32()}, readBytes(&r)})
 		}
 	}
 	if m.Emitted = takeTag(&r, emittedTag); !m.Emitted {
 		m.Flow = readFlow(&r)
 	}
 	// Validate what was read.
-	if err := m.Input.checkLimits(len(m.Shares), len(src), m.Flow != nil); err != nil {
+	if err := m.Input.checkLimits(len(m.Outputs), len(src), m.Flow != nil); err != nil {
 		return 0, err
 	}
 	if err := r.Done("transaction"); err != nil {
@@ -209,12 +209,12 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 		return 0, badRequest("a large result, successors or a batch end exactly one job")
 	}
 	// An empty name means that the transaction has no input.
-	if in.Name == "" && (len(m.Shares) == 0 || m.Shares[0].Target != Target{Topic: source, Partition: m.Partition}) {
+	if in.Name == "" && (len(m.Outputs) == 0 || m.Outputs[0].Target != Target{Topic: source, Partition: m.Partition}) {
 		return 0, badRequest("the source of a transaction without input must be its first target")
 	}
-	seen := make(map[Target]bool, len(m.Shares))
-	for i := range m.Shares {
-		s := &m.Shares[i]
+	seen := make(map[Target]bool, len(m.Outputs))
+	for i := range m.Outputs {
+		s := &m.Outputs[i]
 		if seen[s.Target] {
 			return 0, badRequest("a transaction names partition %d of topic %.200q twice", s.Target.Partition, s.Target.Topic)
 		}
@@ -243,11 +243,11 @@ func AckedQueue(start []byte) string {
 	return head.Input.Name
 }
 
-// TargetTopics returns the topic of each share.
-func TargetTopics(shares []Share) []string {
-	topics := make([]string, len(shares))
-	for i := range shares {
-		topics[i] = shares[i].Target.Topic
+// TargetTopics returns the topic of each output.
+func TargetTopics(outputs []Output) []string {
+	topics := make([]string, len(outputs))
+	for i := range outputs {
+		topics[i] = outputs[i].Target.Topic
 	}
 	return topics
 }
@@ -275,9 +275,9 @@ func (in *Input) check() error {
 	return protocol.ValidGroup(in.Name)
 }
 
-// check validates the share's topic name and the sizes of its frames, and returns the number of its messages, which
+// check validates the output's topic name and the sizes of its frames, and returns the number of its messages, which
 // must not be 0. Verify checks the frames' content later.
-func (s *Share) check() (records uint64, err error) {
+func (s *Output) check() (records uint64, err error) {
 	if err := protocol.ValidClientTopic(s.Target.Topic); err != nil {
 		return 0, err
 	}
@@ -294,7 +294,7 @@ func (s *Share) check() (records uint64, err error) {
 	return records, nil
 }
 
-// Verify checks the frames of a share as PRODUCE checks a run, and that they can be relayed.
+// Verify checks the frames of an output as PRODUCE checks a run, and that they can be relayed.
 func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
 	allZero := func(f protocol.Frame) bool { return Unnumbered(f) && f.Prelude().FirstSequence == 0 }
 	return verify(frames, maxMessage, allZero)
@@ -323,8 +323,8 @@ func verify(frames []byte, maxMessage uint32, validProducer func(protocol.Frame)
 	return run, err
 }
 
-// Unnumbered reports whether a frame has producer fields without a producer, as the frames of a share do. The sequence
-// number is zero too, until flow.Address sets it.
+// Unnumbered reports whether a frame has producer fields without a producer, as the frames of an output do. The
+// sequence number is zero too, until flow.Address sets it.
 func Unnumbered(f protocol.Frame) bool {
 	id, epoch, _, ok := f.Producer()
 	return ok && id == 0 && epoch == 0

@@ -18,13 +18,13 @@ func frames(t testing.TB, values ...string) []byte {
 			p = protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}
 		}
 		require.NoError(t, b.Add(Target{Topic: "out"}, p, nil, []byte(v), nil))
-		all = append(all, b.Shares()[0].Frames...)
+		all = append(all, b.Outputs()[0].Frames...)
 	}
 	return all
 }
 
 func TestInvalidRequestsAreRefused(t *testing.T) {
-	a := Share{Target{Topic: "a"}, frames(t, "x")}
+	a := Output{Target{Topic: "a"}, frames(t, "x")}
 	acks := func(bases ...uint64) (list []protocol.SettleItem) {
 		for _, base := range bases {
 			list = append(list, protocol.SettleItem{Base: base, Records: 2})
@@ -36,12 +36,12 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 		code protocol.Code
 	}{
 		"nothing":              {Request{}, protocol.BadRequest},
-		"a foreign source":     {Request{Partition: 1, Shares: []Share{a}}, protocol.BadRequest},
-		"a target twice":       {Request{Shares: []Share{a, a}}, protocol.BadRequest},
-		"an empty share":       {Request{Shares: []Share{{Target: a.Target}}}, protocol.BadFrame},
-		"a cut frame":          {Request{Shares: []Share{{a.Target, a.Frames[:len(a.Frames)-1]}}}, protocol.BadFrame},
-		"an internal topic":    {Request{Shares: []Share{a, {Target{Topic: "_millrace"}, a.Frames}}}, protocol.BadName},
-		"acks without a queue": {Request{Input: Input{Acks: acks(0)}, Shares: []Share{a}}, protocol.BadRequest},
+		"a foreign source":     {Request{Partition: 1, Outputs: []Output{a}}, protocol.BadRequest},
+		"a target twice":       {Request{Outputs: []Output{a, a}}, protocol.BadRequest},
+		"an empty share":       {Request{Outputs: []Output{{Target: a.Target}}}, protocol.BadFrame},
+		"a cut frame":          {Request{Outputs: []Output{{a.Target, a.Frames[:len(a.Frames)-1]}}}, protocol.BadFrame},
+		"an internal topic":    {Request{Outputs: []Output{a, {Target{Topic: "_millrace"}, a.Frames}}}, protocol.BadName},
+		"acks without a queue": {Request{Input: Input{Acks: acks(0)}, Outputs: []Output{a}}, protocol.BadRequest},
 		"overlapping acks":     {Request{Input: Input{Name: "q", Acks: acks(0, 1)}}, protocol.BadRequest},
 		"acks and an offset":   {Request{Input: Input{Name: "q", Acks: acks(0), Epoch: 1, To: 1}}, protocol.BadRequest},
 		"no progress":          {Request{Input: Input{Name: "g", Epoch: 1, From: 3, To: 3}}, protocol.BadRequest},
@@ -63,7 +63,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 }
 
 func FuzzRequest(f *testing.F) {
-	seed, err := (&Request{Session: 1, Input: Input{Name: "q", Acks: []protocol.SettleItem{{Records: 1}}}, Shares: []Share{{Target{Topic: "a"}, frames(f, "x", "d")}}}).Encode()
+	seed, err := (&Request{Session: 1, Input: Input{Name: "q", Acks: []protocol.SettleItem{{Records: 1}}}, Outputs: []Output{{Target{Topic: "a"}, frames(f, "x", "d")}}}).Encode()
 	require.NoError(f, err)
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -72,7 +72,7 @@ func FuzzRequest(f *testing.F) {
 			again, err := m.Encode()
 			require.NoError(t, err)
 			require.Equal(t, b, again)
-			for _, s := range m.Shares {
+			for _, s := range m.Outputs {
 				_, _ = Verify(s.Frames, 100) // it must not panic
 			}
 		}

@@ -76,7 +76,7 @@ func TestATransactionIsAdmittedToAFullBacklogBeforeItTimesOut(t *testing.T) {
 			first := c.begin(0, time.Hour)
 			require.NoError(t, c.sendFirst(first))
 			c.mark((&txn.End{Producer: first, Commit: true}).Frame())
-			require.ErrorContains(t, c.core.BacklogLimiter().CheckShare(backlog.ShareSource{}, 0), "must join its group")
+			require.ErrorContains(t, c.core.BacklogLimiter().CheckOutput(backlog.OutputSource{}, 0), "must join its group")
 			require.Equal(t, admitted, c.admittedSoon(timeout))
 		})
 	}

@@ -139,7 +139,7 @@ func TestTheBrokerChecksTheHeadersOfSteps(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t, brokertest.Options{}).Client()
 		jobQueue(t, c, 1)
-		sharesWith := func(pairs ...string) []txn.Share {
+		outputsWith := func(pairs ...string) []txn.Output {
 			var headers protocol.Headers
 			for pair := range slices.Chunk(pairs, 2) {
 				var err error
@@ -148,22 +148,22 @@ func TestTheBrokerChecksTheHeadersOfSteps(t *testing.T) {
 			}
 			var b txn.Builder
 			require.NoError(t, b.Add(txn.Target{Topic: "jobs"}, protocol.Prelude{}, nil, []byte("step"), headers))
-			return b.Shares()
+			return b.Outputs()
 		}
-		send := func(shares []txn.Share, e flow.Ending) error {
+		send := func(outputs []txn.Output, e flow.Ending) error {
 			input := txn.Input{Name: "q", Consumer: 1, Acks: []protocol.SettleItem{{Lease: 1, Records: 1}}}
-			request, err := (&txn.Request{Input: input, Shares: shares, Flow: e.Encode()}).Encode()
+			request, err := (&txn.Request{Input: input, Outputs: outputs, Flow: e.Encode()}).Encode()
 			require.NoError(t, err)
 			return raw.Of(c).Ask(t.Context(), protocol.OpTransact, "jobs", &txn.Part{Total: uint32(len(request)), Data: request}, nil)
 		}
-		for reason, shares := range map[string][]txn.Share{
-			"x-batch of a step is reserved": sharesWith(flow.HeaderParent, "jobs/0@0", flow.HeaderBatch, "7 8+1"),
-			"x-parts of a step is reserved": sharesWith(flow.HeaderParent, "jobs/0@0", flow.HeaderParts, "1"),
-			"must be jobs/0@0":              sharesWith(flow.HeaderParent, "jobs/0@7"),
-			"x-flow-parent":                 sharesWith(),
+		for reason, outputs := range map[string][]txn.Output{
+			"x-batch of a step is reserved": outputsWith(flow.HeaderParent, "jobs/0@0", flow.HeaderBatch, "7 8+1"),
+			"x-parts of a step is reserved": outputsWith(flow.HeaderParent, "jobs/0@0", flow.HeaderParts, "1"),
+			"must be jobs/0@0":              outputsWith(flow.HeaderParent, "jobs/0@7"),
+			"x-flow-parent":                 outputsWith(),
 		} {
-			require.ErrorContains(t, send(shares, flow.Ending{Kind: flow.KindThen, Queue: "q"}), reason)
-			require.ErrorContains(t, send(nil, flow.Ending{Kind: flow.KindBatch, Callback: shares[0].Frames}), reason)
+			require.ErrorContains(t, send(outputs, flow.Ending{Kind: flow.KindThen, Queue: "q"}), reason)
+			require.ErrorContains(t, send(nil, flow.Ending{Kind: flow.KindBatch, Callback: outputs[0].Frames}), reason)
 		}
 	})
 }

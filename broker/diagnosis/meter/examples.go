@@ -93,7 +93,7 @@ type longestChain struct {
 func (c *longestChain) Note(job uint64, r *txn.Record, e *flow.Ending, now int64) {
 	next := protocol.Frame(e.Callback)
 	if e.Kind == flow.KindThen {
-		next, _ = txn.CutFrame(r.Shares[e.Share].Frames)
+		next, _ = txn.CutFrame(r.Outputs[e.Output].Frames)
 	}
 	records := protocol.Records(next)
 	if !records.Next() {

@@ -70,10 +70,10 @@ func (d *Queue) CheckRoom(batches uint32, memory *budget.Account) error {
 	return memory.Admit(budget.Delays, int64(batches)*delaystate.TicketMemory)
 }
 
-// CheckShare checks that there is room for the delayed messages of a transaction, like CheckRoom. If the transaction
+// CheckOutput checks that there is room for the delayed messages of a transaction, like CheckRoom. If the transaction
 // ends jobs, a full memory budget does not refuse it, because ending jobs may be the only way to free that memory. The
 // exception is a budget that delayed messages themselves overdraw, since time frees those.
-func (d *Queue) CheckShare(batches uint32, memory *budget.Account, endsJobs bool) error {
+func (d *Queue) CheckOutput(batches uint32, memory *budget.Account, endsJobs bool) error {
 	fitsPartition := d.Len()+int(batches) <= maxScheduled
 	if endsJobs && fitsPartition && !memory.Overdrawn(budget.Delays) {
 		return nil

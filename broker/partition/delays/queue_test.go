@@ -44,7 +44,7 @@ func TestDelaysThatFireOrAreCancelledFreeTheLimit(t *testing.T) {
 	d.Reset(0)
 	d.Add(delaystate.Ticket{Index: 1, Due: 1, Size: 1})
 	d.Add(delaystate.Ticket{Index: 2, Due: int64(time.Hour), Size: 1})
-	room := func(batches uint32) error { return d.CheckShare(batches, memory, true) }
+	room := func(batches uint32) error { return d.CheckOutput(batches, memory, true) }
 
 	require.ErrorIs(t, room(maxScheduled-1), protocol.Quota)
 	require.True(t, d.ApplyCancel(&protocol.CancelRecord{Index: 2}))

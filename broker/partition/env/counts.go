@@ -52,8 +52,8 @@ type Counts struct {
 	MergedSegments   atomic.Uint64
 
 	Transactions, TransactionRepeats atomic.Uint64
-	RelayErrors                      atomic.Uint64 // failed attempts to deliver shares
-	SharesDropped                    atomic.Uint64 // because their topic was deleted
+	RelayErrors                      atomic.Uint64 // failed attempts to deliver outputs
+	OutputsDropped                   atomic.Uint64 // because their topic was deleted
 
 	Coordinators CoordinatorCounts
 

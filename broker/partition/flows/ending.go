@@ -56,16 +56,16 @@ func (q *Queue) appendResult(job uint64, e *flow.Ending, later int64) error {
 // ApplyEnding tells the queue's table of batches that a job has ended with further steps, as the TXN record r says. A
 // batch is opened. A successor is followed only if it stays in this partition, so that a batch which contains the job
 // waits for the successor too. own is the part of the record's messages that is for this partition.
-func (q *Queue) ApplyEnding(job uint64, r *txn.Record, e *flow.Ending, own txn.Share) {
+func (q *Queue) ApplyEnding(job uint64, r *txn.Record, e *flow.Ending, own txn.Output) {
 	q.createTable()
-	share := flowstate.Share{Source: txn.Source{Topic: r.Source, Partition: q.log.Number}, Serial: r.Serial}
+	output := flowstate.Output{Source: txn.Source{Topic: r.Source, Partition: q.log.Number}, Serial: r.Serial}
 	if txn.Addressed(own.Frames) && !flow.Delayed(own.Frames) { // the table is not told of other frames
-		share.Messages = flow.Messages(own)
+		output.Messages = flow.Messages(own)
 	}
 	if e.Kind == flow.KindBatch {
-		q.Batches.Start(job, share, e.Callback)
-	} else if r.Shares[e.Share].Target == own.Target {
-		q.Batches.Continue(job, share)
+		q.Batches.Start(job, output, e.Callback)
+	} else if r.Outputs[e.Output].Target == own.Target {
+		q.Batches.Continue(job, output)
 	}
 }
 

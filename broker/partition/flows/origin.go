@@ -21,8 +21,8 @@ func (s *stepSource) stampOrigin(m *txn.Request, e *flow.Ending) (err error) {
 		origin.Index, origin.At = s.log.Storage.Written().Index, s.log.Node.Now()
 	}
 	origin.Depth++
-	for i := range m.Shares {
-		if m.Shares[i].Frames, err = flow.WithOrigin(m.Shares[i].Frames, origin); err != nil {
+	for i := range m.Outputs {
+		if m.Outputs[i].Frames, err = flow.WithOrigin(m.Outputs[i].Frames, origin); err != nil {
 			return err
 		}
 	}
@@ -42,9 +42,9 @@ func RemoveOrigins(m *txn.Request) (err error) {
 	if m.Flow != nil || redrives {
 		return nil
 	}
-	for i := range m.Shares {
-		share := &m.Shares[i]
-		if share.Frames, err = flow.WithoutOrigin(share.Frames); err != nil {
+	for i := range m.Outputs {
+		output := &m.Outputs[i]
+		if output.Frames, err = flow.WithoutOrigin(output.Frames); err != nil {
 			return err
 		}
 	}

@@ -22,7 +22,7 @@ type OtherTopics interface {
 	// there.
 	PartitionOfKey(topic string, key []byte) (partition uint32, ok bool)
 	// Admit refuses steps that their partition would not take.
-	Admit(share *txn.Share) error
+	Admit(output *txn.Output) error
 }
 
 // stepSource is a job that returns steps, with what their placement needs to know of its queue.
@@ -62,9 +62,9 @@ func (s *stepSource) names(id protocol.SettingID) bool {
 
 // ownFrames returns the frames of the steps in the job's topic, including a callback.
 func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte) {
-	for _, share := range m.Shares {
-		if share.Target.Topic == s.log.Topic.Name() {
-			frames = append(frames, share.Frames)
+	for _, output := range m.Outputs {
+		if output.Target.Topic == s.log.Topic.Name() {
+			frames = append(frames, output.Frames)
 		}
 	}
 	if e.Kind == flow.KindBatch {
@@ -76,14 +76,14 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 // placement works out from the queue's settings where a job's steps go and what they inherit. The steps of a batch stay
 // in the job's partition. If they inherit the job's key or priority, it reads the job's message for those. A message
 // that is gone or damaged passes nothing on.
-func (s *stepSource) placement(shares []txn.Share) (flow.Placement, error) {
+func (s *stepSource) placement(outputs []txn.Output) (flow.Placement, error) {
 	placement := flow.Placement{Home: s.log.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
 	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight) || s.has(protocol.SettingKeyRate)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
 	inheritsKey, partsToo := s.inheritsKey()
 	placement.KeylessParts = !partsToo
-	elsewhere := s.topicsThatMayInherit(shares)
+	elsewhere := s.topicsThatMayInherit(outputs)
 	if !inheritsKey && !s.has(protocol.SettingInheritPriority) && len(elsewhere) == 0 {
 		return placement, nil
 	}
@@ -112,13 +112,13 @@ func (s *stepSource) placement(shares []txn.Share) (flow.Placement, error) {
 }
 
 // topicsThatMayInherit returns the other topics that get steps without a key, unless the queue has inherit_key=no.
-func (s *stepSource) topicsThatMayInherit(shares []txn.Share) (topics []string) {
+func (s *stepSource) topicsThatMayInherit(outputs []txn.Output) (topics []string) {
 	if s.names(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritKey) {
 		return nil
 	}
-	for _, share := range shares {
-		if share.Target.Topic != s.log.Topic.Name() && hasKeylessStep(share.Frames) {
-			topics = append(topics, share.Target.Topic)
+	for _, output := range outputs {
+		if output.Target.Topic != s.log.Topic.Name() && hasKeylessStep(output.Frames) {
+			topics = append(topics, output.Target.Topic)
 		}
 	}
 	return topics
@@ -178,23 +178,23 @@ func PartitionOfKey(t env.Topic, key []byte) uint32 {
 // placeSteps rewrites the steps in a request with the key and the priority that they inherit from their job, and moves
 // them to the right partitions. An inherited key makes a message larger, so the size limits are checked again.
 func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
-	placement, err := s.placement(m.Shares)
-	if err != nil || !placement.Changes(m.Shares, e) {
+	placement, err := s.placement(m.Outputs)
+	if err != nil || !placement.Changes(m.Outputs, e) {
 		return err
 	}
-	shares, err := placement.Apply(m.Shares, e)
+	outputs, err := placement.Apply(m.Outputs, e)
 	if err != nil {
 		return err
 	}
-	m.Shares, m.Flow = shares, e.Encode()
+	m.Outputs, m.Flow = outputs, e.Encode()
 	for _, frames := range s.ownFrames(m, e) {
 		if _, err := txn.Verify(frames, s.log.Topic.Settings().MaxMessageBytes); err != nil {
 			return flow.Named("a step with its inherited key", err)
 		}
 	}
-	for i := range m.Shares {
-		if _, moved := placement.PartitionsElsewhere[m.Shares[i].Target.Topic]; moved {
-			if err := s.others.Admit(&m.Shares[i]); err != nil {
+	for i := range m.Outputs {
+		if _, moved := placement.PartitionsElsewhere[m.Outputs[i].Target.Topic]; moved {
+			if err := s.others.Admit(&m.Outputs[i]); err != nil {
 				return flow.Named("a step with its inherited key", err)
 			}
 		}
@@ -205,10 +205,10 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 // addressSteps marks the steps in the job's own topic with the job's queue. Every queue of a topic normally gets every
 // message, but a step must run only in the queue of its flow.
 func (s *stepSource) addressSteps(m *txn.Request) {
-	for i := range m.Shares {
-		if share := &m.Shares[i]; share.Target.Topic == s.log.Topic.Name() {
-			members := s.inBatch && share.Target == s.log.AsTarget()
-			share.Frames = flow.Address(share.Frames, flow.Recipient(s.generation), !members)
+	for i := range m.Outputs {
+		if output := &m.Outputs[i]; output.Target.Topic == s.log.Topic.Name() {
+			members := s.inBatch && output.Target == s.log.AsTarget()
+			output.Frames = flow.Address(output.Frames, flow.Recipient(s.generation), !members)
 		}
 	}
 }

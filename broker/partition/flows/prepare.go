@@ -26,7 +26,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending, others OtherTopics) er
 	if x.log.Compacts() {
 		return flow.Refusal("topic %s is compacted, which would remove the links between steps and the results of parts", x.log.Topic.Name())
 	}
-	if err := flow.CheckSteps(flow.Messages(m.Shares...)); err != nil {
+	if err := flow.CheckSteps(flow.Messages(m.Outputs...)); err != nil {
 		return err
 	}
 	source, err := x.newStepSource(&m.Input, e.Kind, others)
@@ -35,7 +35,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending, others OtherTopics) er
 	}
 	defer source.frames.Close()
 	parent := x.log.AddressOf(m.Input.Acks[0].Base)
-	for _, s := range m.Shares {
+	for _, s := range m.Outputs {
 		if txn.Addressed(s.Frames) {
 			return flow.Refusal("a step cannot be a redriven message")
 		}
@@ -116,9 +116,9 @@ func (s *stepSource) checkTargets(m *txn.Request, e *flow.Ending) error {
 	home := s.log.AsTarget()
 	delayed := slices.ContainsFunc(s.ownFrames(m, e), flow.Delayed)
 	isBatch := e.Kind == flow.KindBatch
-	leavesTopic := !isBatch && m.Shares[e.Share].Target.Topic != home.Topic
+	leavesTopic := !isBatch && m.Outputs[e.Output].Target.Topic != home.Topic
 	switch {
-	case isBatch && len(m.Shares) > 0 && m.Shares[0].Target != home:
+	case isBatch && len(m.Outputs) > 0 && m.Outputs[0].Target != home:
 		return flow.Refusal("the parts of a batch must be in the partition of the job that returns it")
 	case isBatch && delayed:
 		return flow.Refusal("the parts and the callback of a batch cannot be delayed; continue with a delayed job that returns the batch")

@@ -28,7 +28,7 @@ func (x *Finder) ListBranches(ctx context.Context, m *jobwire.Branches) (page jo
 		return page, err
 	}
 	if m.Offset == protocol.NoStop && m.Ticket == 0 {
-		return x.listShare(ctx, m)
+		return x.listOutput(ctx, m)
 	}
 	j := x.search(queue)
 	j.Offset, j.Ticket = m.Offset, m.Ticket
@@ -145,20 +145,20 @@ func (j *jobSearch) addBatch(ctx context.Context, page *jobwire.BranchesPage, fr
 	return nil
 }
 
-// listShare returns a page of links to the successors that a job in another partition has stored in this one. The
-// request names them by the transaction that ended that job (they are its share), because the source does not know
+// listOutput returns a page of links to the successors that a job in another partition has stored in this one. The
+// request names them by the transaction that ended that job (they are its output), because the source does not know
 // their offsets.
-func (x *Finder) listShare(ctx context.Context, m *jobwire.Branches) (page jobwire.BranchesPage, err error) {
+func (x *Finder) listOutput(ctx context.Context, m *jobwire.Branches) (page jobwire.BranchesPage, err error) {
 	log := x.log.Storage
 	find := jobwire.Find{SourceTopic: m.SourceTopic, SourcePartition: m.SourcePartition, Serial: m.Serial}
-	_, last, err := searchShare(ctx, log, &find)
+	_, last, err := searchOutput(ctx, log, &find)
 	if err != nil {
 		return page, x.log.At(err)
 	}
 	if last == 0 {
 		return page, x.unknown("no longer has the successors")
 	}
-	positions, err := x.positionsOfShare(ctx, &find, last)
+	positions, err := x.positionsOfOutput(ctx, &find, last)
 	if err != nil {
 		return page, x.log.At(err)
 	}
@@ -173,19 +173,19 @@ func (x *Finder) listShare(ctx context.Context, m *jobwire.Branches) (page jobwi
 	return page, x.awaitDecision(ctx, last)
 }
 
-// positionsOfShare returns the offsets or tickets of the messages that one transaction has stored in this partition
-// (its share), given the index of the last frame. They follow a TXN_RELAY record that announces them. A crash can split
-// a share over several such records, so the search begins no later than the time of the transaction.
+// positionsOfOutput returns the offsets or tickets of the messages that one transaction has stored in this partition
+// (its output), given the index of the last frame. They follow a TXN_RELAY record that announces them. A crash can
+// split an output over several such records, so the search begins no later than the time of the transaction.
 //
 // Bounds: flow.MaxSteps positions.
-func (x *Finder) positionsOfShare(ctx context.Context, m *jobwire.Find, last uint64) (positions []jobwire.Position, err error) {
+func (x *Finder) positionsOfOutput(ctx context.Context, m *jobwire.Find, last uint64) (positions []jobwire.Position, err error) {
 	log := x.log.Storage
 	source := txn.Source{Topic: m.SourceTopic, Partition: m.SourcePartition}
 	first, err := x.announcementBefore(last)
 	if err != nil {
 		return nil, err
 	}
-	decided := logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))-int64(shareLeadTime))) + 1
+	decided := logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))-int64(outputLeadTime))) + 1
 	within := logindex.Range{First: min(first, decided), Last: last}
 	frames := log.FrameReader()
 	defer frames.Close()

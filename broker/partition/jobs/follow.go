@@ -246,30 +246,30 @@ func (j *jobSearch) searchCopy(ctx context.Context, fate LetterFate) (found uint
 	if found == 0 || err != nil {
 		return 0, err
 	}
-	if ambiguous, err := j.anyInShare(found, isCopy); ambiguous || err != nil {
+	if ambiguous, err := j.anyInOutput(found, isCopy); ambiguous || err != nil {
 		return 0, err
 	}
 	return found, nil
 }
 
-// anyInShare reports whether another message that satisfies match lies so close to the one at an offset that the same
+// anyInOutput reports whether another message that satisfies match lies so close to the one at an offset that the same
 // transaction may have stored both. searchCopy uses it to notice that it cannot tell which is the right copy.
 //
 // Bounds: txn.MaxRedriven messages and about txn.MaxBytes in each direction.
-func (j *jobSearch) anyInShare(offset uint64, match func(*protocol.Record) bool) (found bool, err error) {
+func (j *jobSearch) anyInOutput(offset uint64, match func(*protocol.Record) bool) (found bool, err error) {
 	var size int
-	inShare := func(r *protocol.Record) bool {
+	inOutput := func(r *protocol.Record) bool {
 		found = match(r)
 		size += protocol.RecordSize(r.Key, r.Value, r.Headers)
 		return !found && size < txn.MaxBytes
 	}
 	// The earlier side is read backwards, so that the limit cuts off its far end.
 	for at := offset; at > 0 && offset-at < txn.MaxRedriven && size < txn.MaxBytes; at-- {
-		if err := logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: at - 1, To: at}, inShare); found || err != nil {
+		if err := logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: at - 1, To: at}, inOutput); found || err != nil {
 			return found, err
 		}
 	}
 	size = 0
-	err = logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: offset + 1, To: min(offset+txn.MaxRedriven, j.log.Storage.Visible().Offset)}, inShare)
+	err = logread.ScanRecordsWhile(j.log.Storage, logread.Range{From: offset + 1, To: min(offset+txn.MaxRedriven, j.log.Storage.Visible().Offset)}, inOutput)
 	return found, err
 }

@@ -15,8 +15,8 @@ import (
 const (
 	// hopsTime is after how long FindHops answers with what it has.
 	hopsTime = 250 * time.Millisecond
-	// nearbyShare is how many frames after one successor the next is looked for, before it is searched by its time.
-	nearbyShare = 1024
+	// nearbyOutput is how many frames after one successor the next is looked for, before it is searched by its time.
+	nearbyOutput = 1024
 )
 
 // FindHops follows some jobs of one queue for one step each: it tells whether each is still open, or when it ended and
@@ -58,10 +58,10 @@ func isLostJob(err error) bool {
 
 // hopFinder is one call of FindHops.
 type hopFinder struct {
-	search    jobSearch
-	described []jobSearch // by offset
-	lastShare uint64      // the index of the successor that was found last
-	relied    uint64
+	search     jobSearch
+	described  []jobSearch // by offset
+	lastOutput uint64      // the index of the successor that was found last
+	relied     uint64
 }
 
 // describe looks up the states of all requested jobs that have offsets in one scan of the log, and keeps them in
@@ -137,16 +137,16 @@ func (h *hopFinder) findSuccessor(ctx context.Context, job jobwire.Link) (logind
 	var at jobwire.Position
 	var index uint64
 	var err error
-	if h.lastShare != 0 {
-		at, index, err = lastOfShare(ctx, h.search.log.Storage, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
+	if h.lastOutput != 0 {
+		at, index, err = lastOfOutput(ctx, h.search.log.Storage, &find, logindex.Range{First: h.lastOutput, Last: h.lastOutput + nearbyOutput})
 	}
 	if index == 0 || err != nil {
-		at, index, err = searchShare(ctx, h.search.log.Storage, &find)
+		at, index, err = searchOutput(ctx, h.search.log.Storage, &find)
 	}
 	if index == 0 || err != nil {
 		return logindex.FlowHop{}, err
 	}
-	h.lastShare = index
+	h.lastOutput = index
 	job.Offset, job.Ticket = at.Offset, at.Ticket
 	return logindex.FlowHop{Next: job}, nil
 }

@@ -25,8 +25,8 @@ import (
 // relayPoll is when a wait asks again for a successor that is on its way to its partition.
 const relayPoll = 20 * time.Millisecond
 
-// shareLeadTime is how long before the time in its serial a share is expected at the earliest.
-const shareLeadTime = 100 * time.Millisecond
+// outputLeadTime is how long before the time in its serial an output is expected at the earliest.
+const outputLeadTime = 100 * time.Millisecond
 
 // continuation is what a jobSearch knows of the flow after its job, besides the Details.
 type continuation struct {
@@ -53,7 +53,7 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 		return err
 	}
 	var e flow.Ending
-	if err := e.Decode(r.Flow, len(r.Shares)); err != nil {
+	if err := e.Decode(r.Flow, len(r.Outputs)); err != nil {
 		return err
 	}
 	if e.Kind == flow.KindResult {
@@ -65,14 +65,14 @@ func (j *jobSearch) readEnding(f protocol.Frame) error {
 	j.next = jobwire.Link{Topic: l.Topic.Name(), Queue: jobwire.Queue{Partition: l.Number, Name: j.queue.Name(), TopicID: l.Topic.ID()},
 		Offset: protocol.NoStop, SourceTopic: r.Source, SourcePartition: l.Number, Serial: r.Serial}
 	if j.Batch {
-		j.Parts, j.local = uint32(flow.Messages(r.Shares...)), true
+		j.Parts, j.local = uint32(flow.Messages(r.Outputs...)), true
 		return nil
 	}
-	j.successors = uint32(flow.Messages(r.Shares...))
-	for _, share := range r.Shares {
-		j.targets = append(j.targets, share.Target)
+	j.successors = uint32(flow.Messages(r.Outputs...))
+	for _, output := range r.Outputs {
+		j.targets = append(j.targets, output.Target)
 	}
-	to := r.Shares[e.Share].Target
+	to := r.Outputs[e.Output].Target
 	j.next.Partition = to.Partition
 	// A successor in this topic keeps the link's present name and ID, because the topic may have been restored under
 	// another name.
@@ -97,7 +97,7 @@ func (j *jobSearch) findNext(ctx context.Context) error {
 		return nil
 	}
 	find := jobwire.Find{SourceTopic: j.next.SourceTopic, SourcePartition: j.next.SourcePartition, Serial: j.next.Serial}
-	at, index, err := lastOfShare(ctx, j.log.Storage, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
+	at, index, err := lastOfOutput(ctx, j.log.Storage, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
 	if err != nil {
 		return j.log.At(err)
 	}
@@ -197,17 +197,17 @@ func (j *jobSearch) readLabels() {
 	j.Type, j.Parent = label(jobwire.TypeHeader), label(flow.HeaderParent)
 }
 
-// lastOfShare finds the last message that the transaction m has stored in this log, which is the successor that a
+// lastOfOutput finds the last message that the transaction m has stored in this log, which is the successor that a
 // status lookup follows. It searches the indexes within for the TXN_RELAY record that precedes the transaction's
-// messages (its share). It returns the message's position and the index of its frame, which is 0 if it found none.
-func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within logindex.Range) (at jobwire.Position, index uint64, err error) {
+// messages (its output). It returns the message's position and the index of its frame, which is 0 if it found none.
+func lastOfOutput(ctx context.Context, log *storage.Log, m *jobwire.Find, within logindex.Range) (at jobwire.Position, index uint64, err error) {
 	frames := log.FrameReader()
 	defer frames.Close()
 	source := txn.Source{Topic: m.SourceTopic, Partition: m.SourcePartition}
 	_, err = logread.ScanRanges(ctx, log, []logindex.Range{within}, within, func(relay protocol.Frame) (bool, error) {
 		a, ok := txnstate.AnnouncementIn(relay)
 		if !ok || a.Source != source || a.Serial != m.Serial {
-			// Shares arrive in order, so a later share from the same source ends the search.
+			// Outputs arrive in order, so a later output from the same source ends the search.
 			return ok && a.Source == source && a.Serial > m.Serial, nil
 		}
 		var f protocol.Frame
@@ -216,7 +216,7 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 			if f, err = frames.Read(i); logread.IsDiskFailure(err) && i <= log.Written().Index && !logread.IsMissingFrame(err) {
 				return false, err
 			}
-			if err != nil || !a.Covers(f) { // a crash has cut the share off, and another record announces the rest
+			if err != nil || !a.Covers(f) { // a crash has cut the output off, and another record announces the rest
 				return false, nil
 			}
 		}
@@ -242,7 +242,7 @@ func (x *Finder) FindStep(ctx context.Context, m *jobwire.Find) (jobwire.Positio
 	if _, err := x.openForLookups(ctx, m.Name); err != nil {
 		return jobwire.Position{}, err
 	}
-	at, index, err := searchShare(ctx, x.log.Storage, m)
+	at, index, err := searchOutput(ctx, x.log.Storage, m)
 	switch {
 	case err != nil:
 		return at, x.log.At(err)
@@ -252,15 +252,15 @@ func (x *Finder) FindStep(ctx context.Context, m *jobwire.Find) (jobwire.Positio
 	return at, x.awaitDecision(ctx, index)
 }
 
-// searchShare finds the last message that a transaction has stored in this log. A transaction's serial is about the
+// searchOutput finds the last message that a transaction has stored in this log. A transaction's serial is about the
 // time of its decision, so it searches around that time first, and only then the rest of the log.
-func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwire.Position, uint64, error) {
+func searchOutput(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwire.Position, uint64, error) {
 	indexAt := func(d time.Duration) uint64 {
 		return logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
 	}
-	early, late := indexAt(-shareLeadTime), indexAt(5*time.Second)
+	early, late := indexAt(-outputLeadTime), indexAt(5*time.Second)
 	search := func(first, last uint64) (jobwire.Position, uint64, error) {
-		return lastOfShare(ctx, log, m, logindex.Range{First: first, Last: last})
+		return lastOfOutput(ctx, log, m, logindex.Range{First: first, Last: last})
 	}
 	at, index, err := search(early, late)
 	if index == 0 && err == nil {

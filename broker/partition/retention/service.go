@@ -72,7 +72,7 @@ type Locked interface {
 	MayHaveFlows() bool
 	Cron() *cron.State
 	NewestGeneration() uint32
-	PendingSerials() []uint64 // of the transactions that have shares to relay
+	PendingSerials() []uint64 // of the transactions that have outputs to relay
 	// IndexOf returns the index and append time of the first frame at or after offset.
 	IndexOf(offset uint64) (index, since uint64, err error)
 	LastTrim() protocol.TrimRecord

@@ -18,7 +18,7 @@ import (
 //	SCHEDULE        the ticket is not waiting, or was relocated
 //	CANCEL, fired   the ticket is not waiting
 //	CRON CRON_FIRE  not the newest of its kind for a schedule that exists
-//	TXN             no share is pending, and its offset is superseded; TXN_DONE and TXN_RELAY always
+//	TXN             no output is pending, and its offset is superseded; TXN_DONE and TXN_RELAY always
 //	TXN_BEGIN       always, as is TXN_PENDING: compaction stops at an open transaction
 //	TXN_END         its aborted ranges are forgotten
 //

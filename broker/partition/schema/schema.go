@@ -2,7 +2,7 @@
 //
 // Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
 // the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
-// was stored under an earlier schema is acknowledged. Due messages, relayed shares and dead letters were accepted
+// was stored under an earlier schema is acknowledged. Due messages, relayed outputs and dead letters were accepted
 // before, and are not validated. The value of a recurring schedule is validated once for each version of the schema.
 package schema
 

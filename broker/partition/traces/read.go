@@ -69,7 +69,7 @@ func inputOf(frame protocol.Frame) (protocol.Frame, error) {
 	var acks protocol.SettleRecord
 	endsOneJob := record.Opcode == protocol.ControlSettle && record.Flow == nil && acks.Decode(record.Input) == nil && len(acks.Items) == 1
 	if endsOneJob && acks.Items[0].Reason == "" { // a redrive has its own reason
-		acks.Items[0].Reason = flow.EmittedReason(record.Shares)
+		acks.Items[0].Reason = flow.EmittedReason(record.Outputs)
 		record.Input = acks.AppendTo(nil)
 	}
 	return record.InputAt(frame), nil

@@ -146,18 +146,18 @@ func (q *request) askCoordinator(repeat leadercall.Repeat) (result Result, err e
 	return result, err
 }
 
-// share is one leader's reply for its partitions.
-type share[T any] struct {
+// leaderReply is one leader's reply for its partitions.
+type leaderReply[T any] struct {
 	partitions []uint32
 	reply      T
 }
 
 // gather executes a read on the leaders of some partitions (none = all), with arguments made for each. After a change
 // of leader it starts over, so that no partition is counted twice. Partitions that do not exist are left out. With
-// an error it returns the shares of the last attempt.
-func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(partitions []uint32) []byte) (shares []share[T], err error) {
+// an error it returns the replies of the last attempt.
+func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(partitions []uint32) []byte) (replies []leaderReply[T], err error) {
 	err = q.session.policy().Retry(q.ctx, leadercall.ReadOnly, func() error {
-		shares = nil
+		replies = nil
 		t, err := q.topic(partitions...)
 		if err != nil {
 			return err
@@ -168,20 +168,20 @@ func gather[T any, P decoder[T]](q *request, partitions []uint32, args func(part
 		}
 		var mu sync.Mutex
 		return EachLeader(q.cluster, t, existing, func(node uint64, led []uint32) error {
-			s := share[T]{partitions: led}
+			s := leaderReply[T]{partitions: led}
 			result, err := q.ask(node, t, led, args(led))
 			if err == nil {
 				err = P(&s.reply).Decode(result.Payload)
 			}
 			if err == nil {
 				mu.Lock()
-				shares = append(shares, s)
+				replies = append(replies, s)
 				mu.Unlock()
 			}
 			return err
 		})
 	})
-	return shares, err
+	return replies, err
 }
 
 // sameArgs gives every leader the request's own arguments.
@@ -204,14 +204,14 @@ func (q *request) offsets() (Result, error) {
 	for i, it := range m.Items {
 		partitions[i], reply.Items[i] = it.Partition, protocol.PartitionOffsets{Partition: it.Partition, Status: protocol.UnknownPartition}
 	}
-	shares, err := gather[protocol.OffsetsReply](q, partitions, func(led []uint32) []byte {
+	replies, err := gather[protocol.OffsetsReply](q, partitions, func(led []uint32) []byte {
 		items := slices.DeleteFunc(slices.Clone(m.Items), func(it protocol.OffsetsItem) bool { return !slices.Contains(led, it.Partition) })
 		return (&protocol.Offsets{Items: items}).AppendTo(nil)
 	})
 	if err != nil {
 		return Result{}, err
 	}
-	for _, s := range shares {
+	for _, s := range replies {
 		// A leader answers in the order of the request, so its answers are matched to their places in one sweep.
 		answers := s.reply.Items
 		for i, n := range partitions {
@@ -230,14 +230,14 @@ func (q *request) committed() (Result, error) {
 	if err := m.Decode(q.Args); err != nil {
 		return Result{}, err
 	}
-	shares, err := gather[protocol.CommittedReply](q, m.Partitions, func(led []uint32) []byte {
+	replies, err := gather[protocol.CommittedReply](q, m.Partitions, func(led []uint32) []byte {
 		return (&protocol.Committed{Group: m.Group, Partitions: led}).AppendTo(nil)
 	})
 	if err != nil {
 		return Result{}, err
 	}
 	found := make(map[uint32]protocol.GroupStart)
-	for _, s := range shares {
+	for _, s := range replies {
 		for _, it := range s.reply.Items {
 			found[it.Partition] = it
 		}
@@ -331,8 +331,8 @@ func (q *request) topicChange() (Result, error) {
 	}
 	info.Holds, info.Archived, info.ArchivedBytes = nil, 0, 0
 	describe := q.as(protocol.OpTopicDescribe, nil)
-	shares, _ := gather[protocol.TopicInfo](describe, nil, describe.sameArgs)
-	for _, s := range shares {
+	replies, _ := gather[protocol.TopicInfo](describe, nil, describe.sameArgs)
+	for _, s := range replies {
 		for _, n := range s.partitions {
 			if int(n) < min(len(info.Partitions), len(s.reply.Partitions)) {
 				info.Partitions[n] = s.reply.Partitions[n]
@@ -410,9 +410,9 @@ func (q *request) addSizes(page *protocol.TopicListReply) (missing error) {
 	}))
 }
 
-// addShare adds another leader's account of the same subscription. Leaders do not name their consumers, and most
+// addCounts adds another leader's account of the same subscription. Leaders do not name their consumers, and most
 // consumers take every partition, so the largest number stands for all.
-func addShare(sum *protocol.SubscriptionInfo, other *protocol.SubscriptionInfo) {
+func addCounts(sum *protocol.SubscriptionInfo, other *protocol.SubscriptionInfo) {
 	sum.Counts.Add(other.Counts)
 	sum.Consumers = max(sum.Consumers, other.Consumers)
 	sum.More = sum.More || other.More
@@ -421,16 +421,16 @@ func addShare(sum *protocol.SubscriptionInfo, other *protocol.SubscriptionInfo) 
 
 // subscriptionShow executes SUBSCRIPTION_SHOW by adding up what each leader reports about the queue in its partitions.
 func (q *request) subscriptionShow() (Result, error) {
-	shares, err := gather[protocol.SubscriptionInfo](q, nil, q.sameArgs)
+	replies, err := gather[protocol.SubscriptionInfo](q, nil, q.sameArgs)
 	if err != nil {
 		return Result{}, err
 	}
-	if len(shares) == 0 {
+	if len(replies) == 0 {
 		return q.local()
 	}
-	info := shares[0].reply
-	for _, s := range shares[1:] {
-		addShare(&info, &s.reply)
+	info := replies[0].reply
+	for _, s := range replies[1:] {
+		addCounts(&info, &s.reply)
 	}
 	slices.SortFunc(info.Partitions, func(a, b protocol.SubscriptionPartition) int { return cmp.Compare(a.Partition, b.Partition) })
 	if len(info.Partitions) > protocol.MaxSubscriptionPartitions {
@@ -441,12 +441,12 @@ func (q *request) subscriptionShow() (Result, error) {
 
 // queueOutcomes executes QUEUE_OUTCOMES by adding up the answers of the topic's leaders.
 func (q *request) queueOutcomes() (Result, error) {
-	shares, err := gather[settingrules.OutcomesReply](q, nil, q.sameArgs)
+	replies, err := gather[settingrules.OutcomesReply](q, nil, q.sameArgs)
 	if err != nil {
 		return Result{}, err
 	}
 	var total settingrules.OutcomesReply
-	for _, s := range shares {
+	for _, s := range replies {
 		for _, item := range s.reply.Items {
 			total.Add(item)
 		}
@@ -472,18 +472,18 @@ func (q *request) subscriptionCreate() (Result, error) {
 // subscriptionList executes SUBSCRIPTION_LIST. It takes the queues from the first leader's page, and adds the counts of
 // the other leaders to them.
 func (q *request) subscriptionList() (Result, error) {
-	shares, err := gather[protocol.SubscriptionListReply](q, nil, q.sameArgs)
+	replies, err := gather[protocol.SubscriptionListReply](q, nil, q.sameArgs)
 	if err != nil {
 		return Result{}, err
 	}
-	if len(shares) == 0 {
+	if len(replies) == 0 {
 		return q.local()
 	}
-	page := shares[0].reply
-	for _, s := range shares[1:] {
+	page := replies[0].reply
+	for _, s := range replies[1:] {
 		for _, other := range s.reply.Items {
 			if i := slices.IndexFunc(page.Items, func(it protocol.SubscriptionInfo) bool { return it.Generation == other.Generation }); i >= 0 {
-				addShare(&page.Items[i], &other)
+				addCounts(&page.Items[i], &other)
 			}
 		}
 	}

@@ -138,7 +138,7 @@ func (s Session) AuditTransaction(topic string, m *txn.Request, peer func() stri
 	if _, _, err := t.SubscriptionLabels(settingrules.DeadLetterQueue); err == nil { // it is a dead-letter topic
 		acks := slices.Clone(m.Input.Acks)
 		if m.Input.Name == settingrules.DeadLetterQueue {
-			reason := txn.RedriveReason(acks, m.Shares)
+			reason := txn.RedriveReason(acks, m.Outputs)
 			for i := range acks {
 				acks[i].Reason = reason
 			}

@@ -88,7 +88,7 @@ type exchange struct {
 	*Server
 	r     *http.Request
 	peer  *peer
-	share httplimit.Share
+	quota httplimit.Quota
 
 	encoding  encoding
 	action    string
@@ -130,8 +130,8 @@ func (s *Server) closeClient(cl *client.Client) {
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	p := r.Context().Value(peerKey{}).(*peer)
 	x := &exchange{Server: s, r: r, peer: p, encoding: queryEncoding(r, &form{}), cancel: func() {},
-		share: httplimit.Share{Budget: &s.budget, W: w, R: r, Conn: p.conn, Client: httplimit.Client{Addr: p.addr.Addr()}}}
-	defer func() { x.cancel(); x.share.End() }()
+		quota: httplimit.Quota{Budget: &s.budget, W: w, R: r, Conn: p.conn, Client: httplimit.Client{Addr: p.addr.Addr()}}}
+	defer func() { x.cancel(); x.quota.End() }()
 	if err := x.read(); err != nil {
 		x.respond(nil, err)
 		return
@@ -201,7 +201,7 @@ func (x *exchange) read() (err error) {
 		if x.key, err = x.signature.admit(r, x.options.Keys, time.Now()); err != nil {
 			return err
 		}
-		x.share.Allowance = &x.key.inflight
+		x.quota.Allowance = &x.key.inflight
 	}
 	body, err := x.readVerified()
 	if err != nil {
@@ -232,7 +232,7 @@ func settles(action string) bool {
 func (x *exchange) decodeAction(target string, body []byte) error {
 	memory := 3 * len(body) // the decoded text, the record and the frame
 	if len(body) > maxSettlement {
-		if err := x.share.Reserve(memory); err != nil {
+		if err := x.quota.Reserve(memory); err != nil {
 			return err
 		}
 		return x.findAction(target, body)
@@ -240,8 +240,8 @@ func (x *exchange) decodeAction(target string, body []byte) error {
 	if err := x.findAction(target, body); err != nil {
 		return err
 	}
-	x.share.Settles = settles(x.action)
-	return x.share.Reserve(memory)
+	x.quota.Settles = settles(x.action)
+	return x.quota.Reserve(memory)
 }
 
 // findAction sets the request's action and encoding. The JSON protocol names the action in target, the value of
@@ -275,11 +275,11 @@ func (x *exchange) checkMethod() error {
 // admitConnection counts the connection toward the limit of its access key, or of its address if the gateway has no keys. Above
 // the limit it returns an error, and the connection closes after the response.
 func (x *exchange) admitConnection() error {
-	client := x.share.Client
+	client := x.quota.Client
 	if x.key != nil {
-		x.share.Client.User, client = x.key.id, httplimit.Client{User: x.key.id}
+		x.quota.Client.User, client = x.key.id, httplimit.Client{User: x.key.id}
 	}
-	if err := x.share.AdmitHeaders(); err != nil {
+	if err := x.quota.AdmitHeaders(); err != nil {
 		return err
 	}
 	// An earlier request has already counted the connection for this client.
@@ -287,7 +287,7 @@ func (x *exchange) admitConnection() error {
 		return nil
 	}
 	if err := x.connections.Admit(x.peer.conn, client); err != nil {
-		x.share.W.Header().Set("Connection", "close")
+		x.quota.W.Header().Set("Connection", "close")
 		return requestThrottled.errorf("%v", err)
 	}
 	x.peer.admitted, x.peer.client = true, client
@@ -298,7 +298,7 @@ func (x *exchange) admitConnection() error {
 // it calls x.unsent, with which a receive releases its messages.
 func (x *exchange) respond(result any, err error) {
 	var body bytes.Buffer
-	w, status, requestID := x.share.W, http.StatusOK, newID(time.Now())
+	w, status, requestID := x.quota.W, http.StatusOK, newID(time.Now())
 	h := w.Header()
 	if err == nil {
 		err = x.encoding.encode(&body, x.action, requestID, result)
@@ -324,9 +324,9 @@ func (x *exchange) respond(result any, err error) {
 	h.Set("X-Amzn-Requestid", requestID)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Content-Length", strconv.Itoa(body.Len()))
-	x.share.AllowWrite(body.Len())
+	x.quota.AllowWrite(body.Len())
 	w.WriteHeader(status)
-	err = x.share.WriteBody(body.Len(), body.Cap(), func(w io.Writer) error {
+	err = x.quota.WriteBody(body.Len(), body.Cap(), func(w io.Writer) error {
 		_, err := w.Write(body.Bytes())
 		return err
 	})

@@ -25,7 +25,7 @@ func TestSmallSendsLeaveTheMemoryReserveToSettlements(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			budget := &httplimit.Budget{Limit: 1 << 20}
 			begin := func(action string) error {
-				return decode(&exchange{r: &http.Request{URL: &url.URL{}}, share: httplimit.Share{Budget: budget}}, action)
+				return decode(&exchange{r: &http.Request{URL: &url.URL{}}, quota: httplimit.Quota{Budget: budget}}, action)
 			}
 			var err error
 			for sent := 0; err == nil && sent < 1000; sent++ {

@@ -54,7 +54,7 @@ type receiveResponse struct {
 }
 
 // Full reports that the response takes no further message.
-func (r *receiveResponse) Full() bool { return r.dropped != nil || r.share.ReplyFull(r.size) }
+func (r *receiveResponse) Full() bool { return r.dropped != nil || r.quota.ReplyFull(r.size) }
 
 // Check is asked before leased messages go to the client, and an error makes the receive release them. A long poll can
 // outlast its access key, so it fails if the key was removed or changed during the wait. It also fails if Encode found
@@ -76,7 +76,7 @@ func (r *receiveResponse) Check() error {
 // and Check then makes the receive release its messages.
 func (r *receiveResponse) Encode(leased lease.Message) message {
 	size := escaping * (len(leased.Record.Value) + len(leased.Record.Headers) + len(leased.Record.Key))
-	if r.size, r.dropped = r.size+size, cmp.Or(r.dropped, r.share.HoldMessage(size)); r.dropped != nil {
+	if r.size, r.dropped = r.size+size, cmp.Or(r.dropped, r.quota.HoldMessage(size)); r.dropped != nil {
 		return message{}
 	}
 	m := decodeRecord(r.queue.name, leased.Receipt.Partition, leased.Record)
@@ -150,12 +150,12 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 	}
 	request := lease.Request{Queue: queueNamed(q.name), Max: limit, LateAcks: true, Holder: x.holder(), Stop: x.stopping.Done()}
 	request.KeyBatches = limit > 1 && q.attribute(groupBatches) == "true"
-	request.Reserve = x.share.DeliveryReserver(escaping)
+	request.Reserve = x.quota.DeliveryReserver(escaping)
 	if in.VisibilityTimeout != nil {
 		request.Visibility = visibilityOf(visibility)
 	}
-	x.share.BeginWait()
-	x.share.CountLargeStack()
+	x.quota.BeginWait()
+	x.quota.CountLargeStack()
 	until, system := time.Now().Add(time.Duration(wait)*time.Second), slices.Concat(in.AttributeNames, in.MessageSystemAttributeNames)
 	// hasRoom says that AwaitRoom has just reserved memory. That memory must not stay reserved during a long poll, so the
 	// next receive does not wait.
@@ -170,13 +170,13 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 		need, dropped := errors.AsType[httplimit.NoRoom](err)
 		switch {
 		case dropped:
-			if err := x.share.AwaitRoom(x.r.Context(), need); err != nil {
+			if err := x.quota.AwaitRoom(x.r.Context(), need); err != nil {
 				return out, err
 			}
 		// The memory is reserved, but the released messages are no longer available. Give it back, and go on waiting
 		// without it.
 		case hasRoom && len(out.Messages) == 0 && (err == nil || native.Transient(err)):
-			x.share.Refund()
+			x.quota.Refund()
 		case len(out.Messages) > 0 && hidden == visibilityOf(0):
 			// A visibility timeout of 0 means that the next receive must find the messages, so their leases end now.
 			// If this fails, the leases expire in a moment anyway.
@@ -194,7 +194,7 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 }
 
 // holder names the worker in traces and dead letters.
-func (x *exchange) holder() string { return holderPrefix + x.share.Client.Addr.String() }
+func (x *exchange) holder() string { return holderPrefix + x.quota.Client.Addr.String() }
 
 const holderPrefix = "sqs "
 

@@ -18,7 +18,7 @@ func (x *exchange) readVerified() ([]byte, error) {
 	if x.key != nil && x.peer.proven != x.key {
 		host, held, limit := netutil.HostOf(x.peer.addr.Addr()).String(), 0, int(x.budget.Limit/2)
 		defer func() { x.unverified.Add(host, -held) }()
-		x.share.AdmitBody = func(n int) error {
+		x.quota.AdmitBody = func(n int) error {
 			held += n
 			x.unverified.Add(host, n)
 			alone := x.unverified.Room("", held) >= 0 // as in the budget, a single request may exceed the limit
@@ -28,7 +28,7 @@ func (x *exchange) readVerified() ([]byte, error) {
 			return nil
 		}
 	}
-	body, err := x.share.ReadBody(maxRequestBytes, "")
+	body, err := x.quota.ReadBody(maxRequestBytes, "")
 	if err == nil && x.key != nil {
 		err = x.authenticate(body)
 	}

@@ -66,9 +66,9 @@ func TestUnverifiedBodiesLeaveMemoryForOthers(t *testing.T) {
 			r.ContentLength = int64(size)
 			assert.NoError(t, v4.NewSigner().SignHTTP(t.Context(), aws.Credentials{AccessKeyID: key.id, SecretAccessKey: key.secret}, r,
 				fmt.Sprintf("%x", sha256.Sum256(make([]byte, size))), "sqs", "us-east-1", time.Now()))
-			x := &exchange{Server: s, r: r, key: key, signature: signatureOf(r), share: httplimit.Share{Budget: &s.budget, R: r},
+			x := &exchange{Server: s, r: r, key: key, signature: signatureOf(r), quota: httplimit.Quota{Budget: &s.budget, R: r},
 				peer: &peer{addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, host}), 1), proven: proven}}
-			defer x.share.End()
+			defer x.quota.End()
 			_, err := x.readVerified()
 			return err
 		}

@@ -100,16 +100,16 @@ func (b *Batch) Unfinished(jobs Jobs) uint64 {
 	return n
 }
 
-// Share is the messages that a transaction stores in the queue's own partition.
-type Share struct {
+// Output is the messages that a transaction stores in the queue's own partition.
+type Output struct {
 	Source   txn.Source
 	Serial   uint64
 	Messages uint64
 }
 
-// arrival is a Share of which Messages are not in the log yet.
+// arrival is an Output of which Messages are not in the log yet.
 type arrival struct {
-	Share
+	Output
 	job   uint64 // that the transaction acked
 	batch *Batch // that gets the messages as members; may be nil
 }
@@ -253,13 +253,13 @@ func (t *Table) Waiting(base, end uint64, jobs Jobs) iter.Seq2[uint64, *Batch] {
 // callback is the only member.
 func (b *Batch) hasCallback(job uint64) bool { return b.Stage == Called || b.CallbackAt == job }
 
-// Continue is told that a job has ended with successors, which arrive in the share s. They take the job's place in the
+// Continue is told that a job has ended with successors, which arrive in the output s. They take the job's place in the
 // batch that was waiting for the job, if any.
-func (t *Table) Continue(job uint64, s Share) { t.expect(job, s, t.Owner(job)) }
+func (t *Table) Continue(job uint64, s Output) { t.expect(job, s, t.Owner(job)) }
 
 // Start opens the batch that a job has returned, and waits for its parts to arrive in the log. If the job is itself a
 // part, its batch now waits for the new one. Start copies the callback.
-func (t *Table) Start(job uint64, parts Share, callback protocol.Frame) {
+func (t *Table) Start(job uint64, parts Output, callback protocol.Frame) {
 	b := &Batch{Layout: flow.Layout{Parent: job}, Callback: bytes.Clone(callback)}
 	t.insert(b, t.Owner(job))
 	t.enterOrder(b, t.container(job))
@@ -294,9 +294,9 @@ func (b *Batch) joinOwner(owner *Batch) {
 	b.owner, owner.inner[b.Parent] = owner, b
 }
 
-// expect records that the steps of a job are on their way in the share s, so that Stored recognizes them. If they
+// expect records that the steps of a job are on their way in the output s, so that Stored recognizes them. If they
 // belong to the batch b, it cannot end before they have arrived.
-func (t *Table) expect(job uint64, s Share, b *Batch) {
+func (t *Table) expect(job uint64, s Output, b *Batch) {
 	if s.Messages == 0 {
 		return
 	}

@@ -19,7 +19,7 @@ func (s settledBelow) Unsettled(base, end uint64) (count, last uint64) {
 
 // open starts a batch with ten parts.
 func open(t *Table, parent, firstPart uint64) {
-	t.Start(parent, Share{}, nil)
+	t.Start(parent, Output{}, nil)
 	t.addMembers(t.Of(parent), flow.Range{Base: firstPart, End: firstPart + 10})
 }
 

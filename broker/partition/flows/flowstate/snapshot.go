@@ -81,7 +81,7 @@ func Restore(src []byte) (*Table, error) {
 		t.enterOrder(b, owner)
 	}
 	for range f.Count(math.MaxInt32, 44) {
-		s := Share{Source: txn.Source{Topic: f.U64(), Partition: f.U32()}, Serial: f.U64(), Messages: f.U64()}
+		s := Output{Source: txn.Source{Topic: f.U64(), Partition: f.U32()}, Serial: f.U64(), Messages: f.U64()}
 		t.expect(f.U64(), s, t.open[f.U64()])
 	}
 	if f.More() {

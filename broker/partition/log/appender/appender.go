@@ -146,7 +146,7 @@ func (a *Appender) countMessages(kind Kind, bytes uint64, entries []storage.Entr
 		run := &entries[i].Run
 		messages += run.Records
 		frames += uint64(run.Frames)
-		if kind == Shares {
+		if kind == Outputs {
 			frames -= controlRecords(run.Bytes)
 		}
 	}

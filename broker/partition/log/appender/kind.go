@@ -15,7 +15,7 @@ const (
 	Messages Kind = iota // that clients and recurring schedules publish
 	Delayed              // SCHEDULE records with new messages
 	Letters              // dead letters
-	Shares               // the messages of decided transactions, with their TXN_RELAY records
+	Outputs              // the messages of decided transactions, with their TXN_RELAY records
 	Due                  // delayed messages and callbacks whose time has come
 	Request              // control records that begin new work, which a full disk refuses
 	State                // control records that must not wait for space: leases, acks, offsets, markers and trims
@@ -36,7 +36,7 @@ var rules = [...]rule{
 	Messages: {messages: true, timed: true},
 	Delayed:  {},
 	Letters:  {finishing: true, messages: true, timed: true},
-	Shares:   {finishing: true, messages: true},
+	Outputs:  {finishing: true, messages: true},
 	Due:      {reserve: true, finishing: true, messages: true},
 	Request:  {},
 	State:    {reserve: true},

@@ -17,18 +17,18 @@ import (
 )
 
 const (
-	// maxPendingBytes bounds the pending shares of all partitions.
+	// maxPendingBytes bounds the pending outputs of all partitions.
 	maxPendingBytes = 256 << 20
-	// ArrivalWait is how long a decided transaction is not answered while its shares are on their way.
+	// ArrivalWait is how long a decided transaction is not answered while its outputs are on their way.
 	ArrivalWait = 2 * time.Second
 	// deletionHold is how long a partition refuses transactions after Hold.
 	deletionHold = 15 * time.Second
 )
 
-// Transact commits a transaction that consumes from this partition, and publishes messages (its shares) to target
+// Transact commits a transaction that consumes from this partition, and publishes messages (its outputs) to target
 // partitions, whose topic IDs the caller has filled in. refusal is an objection that the caller has found. It is
 // returned unless the request repeats a transaction that is already decided, which must still succeed. Transact returns
-// nil once the decision is committed, after giving the shares ArrivalWait to arrive.
+// nil once the decision is committed, after giving the outputs ArrivalWait to arrive.
 //
 // Errors: protocol.UnknownOutcome. After any other, this request had no effect.
 func (s *Service) Transact(ctx context.Context, m *txn.Request, refusal error) error {
@@ -103,7 +103,7 @@ func (s *Service) decide(m *txn.Request, refusal error) (index uint64, arrived <
 // For acks it returns that queue, through which the caller must unlock the state.
 func (s *Service) appendTransaction(st Locked, m *txn.Request) (serial uint64, q AckedQueue, err error) {
 	x := st.Transactions()
-	r := txn.Record{Source: s.log.Topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares, Flow: m.Flow}
+	r := txn.Record{Source: s.log.Topic.ID(), Session: m.Session, Sequence: m.Sequence, Outputs: m.Outputs, Flow: m.Flow}
 	if r.Serial, err = x.Admit(m, st.Now()); err != nil {
 		return 0, nil, err
 	}
@@ -119,22 +119,22 @@ func (s *Service) appendTransaction(st Locked, m *txn.Request) (serial uint64, q
 		return 0, nil, err
 	}
 	boundary.Reached("txn-appended")
-	s.RelayShares(st, &r)
+	s.RelayOutputs(st, &r)
 	s.log.Node.Counts.Transactions.Add(1)
 	return r.Serial, q, nil
 }
 
-// RelayShares starts delivering the messages (shares) of a TXN record that was just appended. They wait in the relay
+// RelayOutputs starts delivering the messages (outputs) of a TXN record that was just appended. They wait in the relay
 // queue, and each target gets a goroutine that sends them. The steps of a flow for this same partition may be stored at
 // once instead; see storesAtOnce. It also updates the metrics and the memory budget.
-func (s *Service) RelayShares(st Locked, r *txn.Record) {
+func (s *Service) RelayOutputs(st Locked, r *txn.Record) {
 	x := st.Transactions()
 	x.RelayQueue.Add(r, st.Now())
 	if s.storesAtOnce(r) {
-		s.storeOwnShares(st)
+		s.storeOwnOutputs(st)
 	}
-	for i := range r.Shares {
-		if to := r.Shares[i].Target; x.RelayQueue.Has(to) {
+	for i := range r.Outputs {
+		if to := r.Outputs[i].Target; x.RelayQueue.Has(to) {
 			x.startRoute(to)
 		}
 	}
@@ -155,7 +155,7 @@ func (s *Service) appendCommitting(st Locked, in *txn.Input, r *txn.Record) erro
 }
 
 // AppendDecision appends the TXN record r, which decides a transaction, and returns its index. kind says which disk
-// space it may use. The note of which earlier shares have been delivered (TXN_DONE) goes into the same append, which
+// space it may use. The note of which earlier outputs have been delivered (TXN_DONE) goes into the same append, which
 // saves it a flush. If the disk fails during the write, the record may survive, so the error says that the outcome is
 // unknown.
 func (s *Service) AppendDecision(st Locked, kind appender.Kind, r *txn.Record) (index uint64, err error) {
@@ -181,14 +181,14 @@ func (s *Service) AppendDecision(st Locked, kind appender.Kind, r *txn.Record) (
 }
 
 // writeDecision does the append for AppendDecision. A transaction that acks jobs may use part of a full disk's reserve,
-// whatever kind says, but only if there is also room for all undelivered shares. Shares that cannot be stored would go
-// into checkpoints, which a trim must be able to write.
+// whatever kind says, but only if there is also room for all undelivered outputs. Outputs that cannot be stored would
+// go into checkpoints, which a trim must be able to write.
 func (s *Service) writeDecision(entries []storage.Entry, kind appender.Kind, r *txn.Record) (storage.End, error) {
 	sync := !s.storesAtOnce(r) // otherwise the steps start the flush
 	if r.Opcode != protocol.ControlSettle {
 		return s.appender.Append(kind, sync, entries...)
 	}
-	later := s.relays.bytes.Load() + txnstate.Cost(r.Shares) + int64(len(r.Flow))
+	later := s.relays.bytes.Load() + txnstate.Cost(r.Outputs) + int64(len(r.Flow))
 	return s.appender.AppendEnding(later, sync, entries...)
 }
 
@@ -227,12 +227,12 @@ func (s *Service) PendingTargets() []txn.Target {
 	return slices.Collect(st.Transactions().RelayQueue.Targets())
 }
 
-// OwnShare returns the messages that a transaction publishes to its own source partition, or an empty share. It
+// OwnOutput returns the messages that a transaction publishes to its own source partition, or an empty output. It
 // compares topic IDs within the record, and not names, because the topic may have been restored under another name.
-func (s *Service) OwnShare(r *txn.Record) (own txn.Share) {
-	for _, share := range r.Shares {
-		if share.Target.ID == r.Source && share.Target.Partition == s.log.Number {
-			own = share
+func (s *Service) OwnOutput(r *txn.Record) (own txn.Output) {
+	for _, output := range r.Outputs {
+		if output.Target.ID == r.Source && output.Target.Partition == s.log.Number {
+			own = output
 		}
 	}
 	return own
@@ -241,13 +241,13 @@ func (s *Service) OwnShare(r *txn.Record) (own txn.Share) {
 // storesAtOnce reports whether the steps in the partition itself follow their TXN record without waiting for its commit.
 // That saves a flush for each step of a chain. It is safe if nobody sees them before both are committed.
 func (s *Service) storesAtOnce(r *txn.Record) bool {
-	return r.Flow != nil && s.OwnShare(r).Frames != nil && s.log.VisibleWhenDurable()
+	return r.Flow != nil && s.OwnOutput(r).Frames != nil && s.log.VisibleWhenDurable()
 }
 
-// storeOwnShares appends the messages that transactions have for this same partition now, without the background relay.
-// They leave the relay queue here, unless a relay goroutine is running for the partition, which then finds them stored
-// and removes them. After a failure they stay in the relay queue, and the relay tries again.
-func (s *Service) storeOwnShares(st Locked) {
+// storeOwnOutputs appends the messages that transactions have for this same partition now, without the background
+// relay. They leave the relay queue here, unless a relay goroutine is running for the partition, which then finds them
+// stored and removes them. After a failure they stay in the relay queue, and the relay tries again.
+func (s *Service) storeOwnOutputs(st Locked) {
 	x, self := st.Transactions(), s.log.AsTarget()
 	d := txn.Delivery{Source: txn.Source{Topic: self.ID, Partition: s.log.Number}, Parcels: x.RelayQueue.Next(self)}
 	if s.appendParcels(st, &d) != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 // keptMarks is how many marks a target has before it looks for those of deleted topics. A mark is what a target
-// remembers of one source, so that it recognizes the shares that it has already stored.
+// remembers of one source, so that it recognizes the outputs that it has already stored.
 const keptMarks = 1024
 
 // Receive stores the messages and markers that decided transactions send to this partition, and returns when they are
@@ -98,7 +98,7 @@ func (s *Service) appendMissing(st Locked, d *txn.Delivery) error {
 	if err != nil || run.Frames == 0 {
 		return err
 	}
-	if _, err := s.appender.Append(appender.Shares, true, storage.Entry{Run: run}); err != nil {
+	if _, err := s.appender.Append(appender.Outputs, true, storage.Entry{Run: run}); err != nil {
 		return err
 	}
 	boundary.Reached("txn-received")

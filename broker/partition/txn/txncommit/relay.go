@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// relayTimeout bounds one attempt to relay shares. It covers the election of a new leader of the target.
+	// relayTimeout bounds one attempt to relay outputs. It covers the election of a new leader of the target.
 	relayTimeout = 10 * time.Second
 	// relayPause is the first pause after a failed attempt. It doubles up to env.RetryPause.
 	relayPause = 20 * time.Millisecond
@@ -33,7 +33,7 @@ var ErrTargetDeleted = errors.New("the target topic was deleted")
 // Relay calls Receive on a target partition, which another node may lead.
 type Relay func(ctx context.Context, to txn.Target, d *txn.Delivery) error
 
-// Relays delivers the shares of all partitions of a node. It is safe for concurrent use.
+// Relays delivers the outputs of all partitions of a node. It is safe for concurrent use.
 type Relays struct {
 	starting *wait.Pool[route]
 	bytes    atomic.Int64 // of all relay queues
@@ -42,13 +42,13 @@ type Relays struct {
 // NewRelays returns Relays without work.
 func NewRelays() *Relays { return &Relays{starting: wait.NewPool[route]()} }
 
-// route is the shares of one source for one target.
+// route is the outputs of one source for one target.
 type route struct {
 	from *Service
 	to   txn.Target
 }
 
-// stall is why shares do not reach a target.
+// stall is why outputs do not reach a target.
 type stall struct {
 	to    txn.Target
 	since int64 // steady time
@@ -59,7 +59,7 @@ func (s *stall) Error() string {
 	return fmt.Sprintf("target %s/%d does not accept the messages of decided transactions: %v", s.to.Topic, s.to.Partition, s.cause)
 }
 
-// Run delivers the shares of decided transactions until ctx ends. Each route has a goroutine while it has shares,
+// Run delivers the outputs of decided transactions until ctx ends. Each route has a goroutine while it has outputs,
 // so a failed target delays no other.
 func (r *Relays) Run(ctx context.Context, relay Relay) {
 	var running sync.WaitGroup
@@ -107,7 +107,7 @@ func (l route) run(ctx context.Context, relay Relay) {
 		began := s.log.Node.Clock.Steady()
 		err := l.attempt(ctx, relay, &d, decided)
 		if errors.Is(err, ErrTargetDeleted) {
-			s.log.Node.Counts.SharesDropped.Add(uint64(len(d.Parcels)))
+			s.log.Node.Counts.OutputsDropped.Add(uint64(len(d.Parcels)))
 			s.log.Node.Log.Warn("messages of transactions are dropped because their topic was deleted", "topic", s.log.Topic.Name(), "partition", s.log.Number,
 				"target", l.to.Topic, "transactions", len(d.Parcels))
 			err = nil
@@ -175,7 +175,7 @@ func (s *Service) Stuck() error {
 	return nil
 }
 
-// Arrival returns a channel that is closed when a transaction has no pending share or the partition is retired, or nil
+// Arrival returns a channel that is closed when a transaction has no pending output or the partition is retired, or nil
 // if it has none now.
 func (s *Service) Arrival(serial uint64) <-chan struct{} {
 	st := s.host.Lock()

@@ -1,11 +1,11 @@
-// Package txncommit decides transactions in their source partition, and delivers their shares to the targets.
+// Package txncommit decides transactions in their source partition, and delivers their outputs to the targets.
 //
-// The source is the partition whose messages a transaction consumes, and a share is the messages that it publishes to
-// one target partition. A transaction is decided once its TXN record, which contains the shares, is committed.
+// The source is the partition whose messages a transaction consumes, and an output is the messages that it publishes to
+// one target partition. A transaction is decided once its TXN record, which contains the outputs, is committed.
 //
-// Transact appends a TXN record and Receive appends a share, both under the partition's lock. Relays connects the two.
-// The markers of a producer's transaction also arrive as shares. Package txn describes the protocol, and package txnstate
-// has the state machines.
+// Transact appends a TXN record and Receive appends an output, both under the partition's lock. Relays connects the
+// two. The markers of a producer's transaction also arrive as outputs. Package txn describes the protocol, and package
+// txnstate has the state machines.
 package txncommit
 
 import (

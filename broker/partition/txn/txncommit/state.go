@@ -25,7 +25,7 @@ type State struct {
 	restored   bool
 	decided    uint64                   // index of the newest TXN record, or a later one
 	routes     map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
-	arrivals   map[uint64]chan struct{} // by serial; closed when no share is pending
+	arrivals   map[uint64]chan struct{} // by serial; closed when no output is pending
 	unlogged   []txn.Done               // for the next TXN_DONE record
 	charged    int64                    // its part of Relays.bytes
 	batchBytes int64                    // the memory of the open batches, when it was last measured
@@ -78,7 +78,7 @@ func (x *State) Replay(f protocol.Frame) error {
 	return errors.Join(x.RelayQueue.Replay(f, x.service.log.Topic.ID()), x.marks.Replay(f))
 }
 
-// arrival returns a channel that is closed when a transaction has no pending share, or nil if it has none now.
+// arrival returns a channel that is closed when a transaction has no pending output, or nil if it has none now.
 func (x *State) arrival(serial uint64) chan struct{} {
 	if x.RelayQueue.Pending(serial) && x.arrivals[serial] == nil {
 		if x.arrivals == nil {
@@ -96,13 +96,13 @@ func (x *State) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 	if x.heldUntil != 0 && x.service.log.Node.Clock.Steady() < x.heldUntil {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + x.service.log.Topic.Name() + " is being deleted"}
 	}
-	for i := range m.Shares {
+	for i := range m.Outputs {
 		// Refuse while one of the targets is failing, so that it does not fill the relay queue.
-		if s := x.routes[m.Shares[i].Target]; s != nil {
+		if s := x.routes[m.Outputs[i].Target]; s != nil {
 			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.Of(s.cause).Setting}
 		}
 	}
-	if total := x.service.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {
+	if total := x.service.relays.bytes.Load() + txnstate.Cost(m.Outputs); total > maxPendingBytes {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
 	}
@@ -129,7 +129,7 @@ func (x *State) finish(to txn.Target, parcels []txn.Parcel) {
 	}
 }
 
-// next returns the next shares to relay to a target. If there are none or the partition is retired, it removes the
+// next returns the next outputs to relay to a target. If there are none or the partition is retired, it removes the
 // route, and the caller's goroutine must end.
 func (x *State) next(to txn.Target, retired bool) (parcels []txn.Parcel) {
 	if parcels = x.RelayQueue.Next(to); len(parcels) > 0 && !retired {

@@ -16,16 +16,16 @@ func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
 	const limit = 100 << 10
 	log := &partlog.Log{Scope: env.Scope{Memory: budget.New(limit).Open(1, "t")}}
 	s := &Service{log: log, relays: NewRelays()}
-	x, share := s.NewState(), txn.Share{Frames: make([]byte, limit)}
-	request := &txn.Request{Shares: []txn.Share{share}}
+	x, output := s.NewState(), txn.Output{Frames: make([]byte, limit)}
+	request := &txn.Request{Outputs: []txn.Output{output}}
 	serial, err := x.Admit(request, 0)
 	require.NoError(t, err, "one always fits")
-	x.RelayQueue.Add(&txn.Record{Serial: serial, Shares: request.Shares}, 0)
+	x.RelayQueue.Add(&txn.Record{Serial: serial, Outputs: request.Outputs}, 0)
 	x.updateGauges(false)
 
 	_, err = x.Admit(request, 0)
 	require.ErrorIs(t, err, protocol.Throttled)
-	x.finish(share.Target, x.RelayQueue.Next(share.Target))
+	x.finish(output.Target, x.RelayQueue.Next(output.Target))
 	x.updateGauges(false)
 	_, err = x.Admit(request, 0)
 	require.NoError(t, err)

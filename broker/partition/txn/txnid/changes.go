@@ -9,7 +9,7 @@ import (
 )
 
 // The coordinator tells a partition that a transaction begins or ends by sending it a marker record. The markers are
-// logged here as the shares of a TXN record, one for each partition, and are then delivered (relayed) in the
+// logged here as the outputs of a TXN record, one for each partition, and are then delivered (relayed) in the
 // background.
 
 // timeoutsPerStep bounds the transactions that one step of the timers aborts.
@@ -84,7 +84,7 @@ func (c *Coordinator) TimeOut() (more bool, err error) {
 // the limits on undelivered records.
 func (c *Coordinator) logChange(st Locked, change *txnidstate.Change) (serial uint64, err error) {
 	x, now := st.Transactions(), st.Now()
-	r := txn.Record{Source: c.log.Topic.ID(), Shares: markersOf(change)}
+	r := txn.Record{Source: c.log.Topic.ID(), Outputs: markersOf(change)}
 	if change.Entry != nil {
 		r.Opcode, r.Input = protocol.ControlTxnID, change.Entry.AppendTo(nil)
 	}
@@ -98,10 +98,10 @@ func (c *Coordinator) logChange(st Locked, change *txnidstate.Change) (serial ui
 	switch {
 	case change.End != nil:
 		r.Serial, kind = x.RelayQueue.NextSerial(now), appender.State
-	case len(r.Shares) == 0:
+	case len(r.Outputs) == 0:
 		r.Serial = x.RelayQueue.NextSerial(now)
 	default:
-		r.Serial, err = x.Admit(&txn.Request{Shares: r.Shares}, now)
+		r.Serial, err = x.Admit(&txn.Request{Outputs: r.Outputs}, now)
 	}
 	if err == nil {
 		_, err = c.transactions.AppendDecision(st, kind, &r)
@@ -109,7 +109,7 @@ func (c *Coordinator) logChange(st Locked, change *txnidstate.Change) (serial ui
 	if err != nil {
 		return 0, err
 	}
-	c.transactions.RelayShares(st, &r)
+	c.transactions.RelayOutputs(st, &r)
 	if change.Entry != nil {
 		t := st.Coordinator().ids
 		t.Apply(change.Entry, &r)
@@ -125,17 +125,17 @@ func (c *Coordinator) logChange(st Locked, change *txnidstate.Change) (serial ui
 	return r.Serial, nil
 }
 
-// markersOf returns a share with the BEGIN or END record for each partition of a change.
-func markersOf(c *txnidstate.Change) []txn.Share {
+// markersOf returns an output with the BEGIN or END record for each partition of a change.
+func markersOf(c *txnidstate.Change) []txn.Output {
 	var marker protocol.Frame
 	if end := c.End; end != nil {
 		marker = (&txn.End{Producer: txn.Producer(end.Producer), Commit: end.Commit, NextEpoch: end.NextEpoch}).Frame()
 	} else {
 		marker = (&txn.Begin{Producer: txn.Producer(c.Entry.Producer), Deadline: c.Entry.Deadline(), Owner: c.Entry.ID}).Frame()
 	}
-	shares := make([]txn.Share, len(c.Targets))
+	outputs := make([]txn.Output, len(c.Targets))
 	for i, to := range c.Targets {
-		shares[i] = txn.Share{Target: to, Frames: marker}
+		outputs[i] = txn.Output{Target: to, Frames: marker}
 	}
-	return shares
+	return outputs
 }

@@ -198,7 +198,7 @@ func (c *Coordinator) Abort(ctx context.Context, id string, m *txn.Force) error 
 // that partition an END marker, and waits for the marker to arrive.
 func (c *Coordinator) EndIn(ctx context.Context, id string, m *txn.Force, to txn.Target) error {
 	d, err := c.decideLocked(ctx, id, func(st Locked, t *txnidstate.Table) (*txnidstate.Change, error) {
-		if _, err := st.Transactions().Admit(&txn.Request{Shares: []txn.Share{{Target: to}}}, st.Now()); err != nil { // unlike other endings, nothing else bounds these
+		if _, err := st.Transactions().Admit(&txn.Request{Outputs: []txn.Output{{Target: to}}}, st.Now()); err != nil { // unlike other endings, nothing else bounds these
 			return nil, err
 		}
 		return t.EndIn(id, m, to)

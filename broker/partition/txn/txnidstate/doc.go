@@ -2,7 +2,7 @@
 // txn.Topic, with their producers and open transactions. It has no clock, lock or I/O.
 //
 // A request is first planned, which changes nothing and returns a Change. The owner appends the Change as one TXN
-// record, whose input is the ID's new Entry and whose shares are BEGIN or END records, and then applies it. Replay
+// record, whose input is the ID's new Entry and whose outputs are BEGIN or END records, and then applies it. Replay
 // applies the same records.
 //
 //	          TXN_ADD           TXN_END, TXN_INIT, TXN_FORCE or the deadline

@@ -92,7 +92,7 @@ func (m *model) apply(c *Change, by *transaction) {
 	m.serial++
 	r := txn.Record{Serial: m.serial, Input: c.Entry.AppendTo(nil)}
 	for _, to := range c.Targets {
-		r.Shares = append(r.Shares, txn.Share{Target: to})
+		r.Outputs = append(r.Outputs, txn.Output{Target: to})
 	}
 	m.log = append(m.log, r)
 	m.table.Apply(c.Entry, &r)

@@ -134,7 +134,7 @@ func (t *Table) checkRoom(h *holder, added int) error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "partitions of a transaction", Actual: uint64(n), Limit: MaxPartitions,
 			Setting: "transaction_partitions", Hint: "split it into several transactions"}
 	}
-	limit := MaxOpenPartitions - headroom(h.User, h.share.partitions)
+	limit := MaxOpenPartitions - headroom(h.User, h.usage.partitions)
 	if n := t.partitions + added; added > 0 && n > limit {
 		refusal := &protocol.Error{Code: protocol.Throttled, Detail: "partitions of a coordinator's open transactions", Actual: uint64(n),
 			Limit: uint64(limit), Setting: "transaction_open_partitions"}

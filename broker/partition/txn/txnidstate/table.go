@@ -31,7 +31,7 @@ const (
 type Table struct {
 	byID       map[string]*holder
 	sorted     sortedIDs
-	shares     map[string]*share // by user
+	usages     map[string]*usage // by user
 	open       deadlines
 	idle       list.List // of *holder: the IDs without an open transaction, least recently changed first
 	partitions int       // of all open transactions
@@ -47,8 +47,8 @@ type holder struct {
 
 	heapIndex int
 	idleAt    *list.Element // nil while a transaction is open
-	share     *share
-	shareAt   *list.Element // as idleAt, in share.idle
+	usage     *usage
+	usageAt   *list.Element // as idleAt, in usage.idle
 }
 
 func (h *holder) idleFor(age time.Duration, now int64) bool { return now-h.Changed >= int64(age) }
@@ -72,8 +72,8 @@ func (t *Table) Find(id string) (e Entry, known bool) {
 	return Entry{}, false
 }
 
-// Apply updates the table with a TXN record, whose input e is the ID's new state. If e is open, the record's shares are
-// BEGIN records, whose partitions join the transaction. An open transaction whose earlier records may be lost stays
+// Apply updates the table with a TXN record, whose input e is the ID's new state. If e is open, the record's outputs
+// are BEGIN records, whose partitions join the transaction. An open transaction whose earlier records may be lost stays
 // fenced, since it may have partitions that are unknown. Beyond MaxIDs, an idle ID is evicted.
 func (t *Table) Apply(e *Entry, r *txn.Record) {
 	before := t.byID[e.ID]
@@ -88,8 +88,8 @@ func (t *Table) Apply(e *Entry, r *txn.Record) {
 		if followsLoss {
 			h.interrupt()
 		}
-		for i := range r.Shares {
-			t.addTarget(h, r.Shares[i].Target)
+		for i := range r.Outputs {
+			t.addTarget(h, r.Outputs[i].Target)
 		}
 	}
 	// Evictions are not logged, so a replay makes its own.
@@ -115,7 +115,7 @@ func (t *Table) put(e *Entry) *holder {
 		t.unlink(h)
 	}
 	h.Entry, h.inDoubt = *e, false
-	if h.share.user != h.User { // another user has taken the ID, and it now counts toward that user's share
+	if h.usage.user != h.User { // another user has taken the ID, and it now counts toward that user's share
 		t.leave(h)
 		t.join(h)
 	}
@@ -126,7 +126,7 @@ func (t *Table) put(e *Entry) *holder {
 	}
 	t.dropTargets(h)
 	h.idleAt = t.idle.PushBack(h)
-	h.shareAt = h.share.idle.PushBack(h)
+	h.usageAt = h.usage.idle.PushBack(h)
 	return h
 }
 
@@ -138,8 +138,8 @@ func (t *Table) unlink(h *holder) {
 		return
 	}
 	t.idle.Remove(h.idleAt)
-	h.share.idle.Remove(h.shareAt)
-	h.idleAt, h.shareAt = nil, nil
+	h.usage.idle.Remove(h.usageAt)
+	h.idleAt, h.usageAt = nil, nil
 }
 
 // addTarget adds a partition to an ID's open transaction, and counts it toward the limits of the table and the user.
@@ -153,12 +153,12 @@ func (t *Table) addTarget(h *holder, to txn.Target) {
 	h.targets = append(h.targets, to)
 	h.has[to] = true
 	t.partitions++
-	h.share.partitions++
+	h.usage.partitions++
 }
 
 func (t *Table) dropTargets(h *holder) {
 	t.partitions -= len(h.targets)
-	h.share.partitions -= len(h.targets)
+	h.usage.partitions -= len(h.targets)
 	h.targets, h.has = nil, nil
 }
 

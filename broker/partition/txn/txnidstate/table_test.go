@@ -25,7 +25,7 @@ func (o *owner) do(c *Change, err error) error {
 	if c != nil && c.Entry != nil {
 		r := txn.Record{Serial: 1}
 		for _, to := range c.Targets {
-			r.Shares = append(r.Shares, txn.Share{Target: to})
+			r.Outputs = append(r.Outputs, txn.Output{Target: to})
 		}
 		o.Apply(c.Entry, &r)
 	}

@@ -5,7 +5,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// Announcement is a TXN_RELAY record: the frames up to the index Last are the rest of a share, unless a crash lost some.
+// Announcement is a TXN_RELAY record: the frames up to the index Last are the rest of an output, unless a crash lost
+// some.
 type Announcement struct {
 	Source txn.Source
 	Serial uint64

@@ -7,11 +7,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// A transaction is decided in one partition, its source. A share is the frames that it stores in one target partition,
-// and the serial numbers the transactions of a source. The source relays each share until the target confirms it, so
-// the target must recognize repeats.
+// A transaction is decided in one partition, its source. An output is the frames that it stores in one target
+// partition, and the serial numbers the transactions of a source. The source relays each output until the target
+// confirms it, so the target must recognize repeats.
 
-// Marks is the state of a target partition: for each source, the last share that it has begun to store, and how many
+// Marks is the state of a target partition: for each source, the last output that it has begun to store, and how many
 // frames of it. A crash can keep any prefix of an append, so frames are counted one by one: a TXN_RELAY record
 // announces them, and each frame that follows it advances the mark.
 //
@@ -31,7 +31,7 @@ type Marks struct {
 type relayRecord struct {
 	Source    txn.Source
 	Serial    uint64
-	Stored    uint32 // frames of the share that were stored before
+	Stored    uint32 // frames of the output that were stored before
 	Following uint32 // frames that follow the record
 }
 
@@ -43,7 +43,7 @@ type mark struct {
 // Len is the number of sources.
 func (m *Marks) Len() int { return len(m.at) }
 
-// Serial is that of the last share of a source, or 0.
+// Serial is that of the last output of a source, or 0.
 func (m *Marks) Serial(from txn.Source) uint64 { return m.at[from].serial }
 
 func (m *Marks) set(from txn.Source, at mark) {
@@ -53,11 +53,12 @@ func (m *Marks) set(from txn.Source, at mark) {
 	m.at[from] = at
 }
 
-// Missing returns the frames that the target must append to have all shares of the delivery d. It leaves out the shares
-// and frames that are already stored, since a delivery can be repeated. Each share's frames follow a TXN_RELAY record
-// that announces them, and delayed frames become SCHEDULE records. The run is empty if the target has everything.
+// Missing returns the frames that the target must append to have all outputs of the delivery d. It leaves out the
+// outputs and frames that are already stored, since a delivery can be repeated. Each output's frames follow a TXN_RELAY
+// record that announces them, and delayed frames become SCHEDULE records. The run is empty if the target has
+// everything.
 func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
-	// mark says how far this source's shares are stored: the newest serial, and the number of its frames.
+	// mark says how far this source's outputs are stored: the newest serial, and the number of its frames.
 	mark, size := m.at[d.Source], 0
 	for _, p := range d.Parcels {
 		size += len(p.Frames) + 2*protocol.MinFrame
@@ -93,8 +94,8 @@ func (m *Marks) Missing(d *txn.Delivery) (run protocol.Run, err error) {
 	return run, nil
 }
 
-// Replay updates the marks with a frame of the log. A TXN_RELAY record says which share follows, and each of that
-// share's frames then advances the source's count of stored frames.
+// Replay updates the marks with a frame of the log. A TXN_RELAY record says which output follows, and each of that
+// output's frames then advances the source's count of stored frames.
 func (m *Marks) Replay(f protocol.Frame) error {
 	if f.Opcode() == protocol.ControlTxnRelay {
 		var relay relayRecord

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// A share is the frames that a transaction stores in one target partition, and is pending until that target has
+// An output is the frames that a transaction stores in one target partition, and is pending until that target has
 // confirmed it. The serial numbers the transactions of the source partition. A session is one client's numbered
 // sequence of transactions, by which a repeated request is recognized.
 
@@ -24,22 +24,22 @@ const (
 	// MaxSessions bounds the sessions that a RelayQueue remembers.
 	MaxSessions = 1 << 16
 
-	// shareOverhead is charged for each share, so that the bound on bytes also bounds targets and their goroutines.
-	shareOverhead = 4 << 10
+	// outputOverhead is charged for each output, so that the bound on bytes also bounds targets and their goroutines.
+	outputOverhead = 4 << 10
 	// sessionMemory is how long a session is remembered at least.
 	sessionMemory = 2 * txn.MaxRetry
 	// keptSessions are remembered for ever.
 	keptSessions = 256
 )
 
-// RelayQueue is the state of a source partition: the shares that may not have reached their targets, and the last
-// transaction of each session. It holds copies of the shares, so it needs no record of the log.
+// RelayQueue is the state of a source partition: the outputs that may not have reached their targets, and the last
+// transaction of each session. It holds copies of the outputs, so it needs no record of the log.
 //
 // The zero value is empty. The owner enters each TXN and TXN_DONE record after appending it, and again on replay.
 type RelayQueue struct {
 	serial   uint64
 	byTarget map[txn.Target][]txn.Parcel // oldest first; never empty
-	open     map[uint64]int              // pending shares by serial
+	open     map[uint64]int              // pending outputs by serial
 	bytes    int64
 	sessions map[uint64]session
 	swept    int64 // when sessions were last forgotten, ns since 1970
@@ -55,22 +55,22 @@ type session struct {
 // Used reports whether the partition has ever decided a transaction.
 func (q *RelayQueue) Used() bool { return q.serial != 0 }
 
-// Len is the number of transactions with a pending share.
+// Len is the number of transactions with a pending output.
 func (q *RelayQueue) Len() int { return len(q.open) }
 
-// Bytes is the Cost of all pending shares.
+// Bytes is the Cost of all pending outputs.
 func (q *RelayQueue) Bytes() int64 { return q.bytes }
 
 // Sessions is the number of sessions that are remembered.
 func (q *RelayQueue) Sessions() int { return len(q.sessions) }
 
-// Pending reports whether a transaction has a pending share.
+// Pending reports whether a transaction has a pending output.
 func (q *RelayQueue) Pending(serial uint64) bool { return q.open[serial] > 0 }
 
-// Has reports whether a target has a pending share.
+// Has reports whether a target has a pending output.
 func (q *RelayQueue) Has(to txn.Target) bool { return len(q.byTarget[to]) > 0 }
 
-// Serials returns the transactions with a pending share.
+// Serials returns the transactions with a pending output.
 func (q *RelayQueue) Serials() []uint64 { return slices.Collect(maps.Keys(q.open)) }
 
 // Ends reports whether a TXN_END record of a producer is on its way to a partition.
@@ -101,13 +101,13 @@ func (q *RelayQueue) Commits(producerIDs ...uint64) (serials []uint64) {
 	return slices.Compact(serials)
 }
 
-// Targets yields the targets with a pending share.
+// Targets yields the targets with a pending output.
 func (q *RelayQueue) Targets() iter.Seq[txn.Target] { return maps.Keys(q.byTarget) }
 
-// Cost is what shares count toward MaxPending.
-func Cost(shares []txn.Share) (n int64) {
-	for i := range shares {
-		n += int64(len(shares[i].Frames)) + shareOverhead
+// Cost is what outputs count toward MaxPending.
+func Cost(outputs []txn.Output) (n int64) {
+	for i := range outputs {
+		n += int64(len(outputs[i].Frames)) + outputOverhead
 	}
 	return n
 }
@@ -126,16 +126,16 @@ func (q *RelayQueue) Repeats(m *txn.Request) (serial uint64, err error) {
 }
 
 // NextSerial returns the serial for a new transaction. A serial is at least the time, so serials keep rising even after
-// a repair has removed the source's records, and targets do not take new shares for old ones.
+// a repair has removed the source's records, and targets do not take new outputs for old ones.
 func (q *RelayQueue) NextSerial(now int64) uint64 { return max(q.serial+1, uint64(max(now, 0))) }
 
-// Admit checks that the relay queue has room for the transaction m, in bytes of pending shares and in sessions, and
+// Admit checks that the relay queue has room for the transaction m, in bytes of pending outputs and in sessions, and
 // returns the serial for it. An empty relay queue takes a transaction of any size, because waiting could not make more
 // room.
 //
 // Errors: Throttled.
 func (q *RelayQueue) Admit(m *txn.Request, now int64) (serial uint64, err error) {
-	if total := q.bytes + Cost(m.Shares); total > MaxPending && q.Len() > 0 {
+	if total := q.bytes + Cost(m.Outputs); total > MaxPending && q.Len() > 0 {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: MaxPending, Setting: "transaction_pending"}
 	}
@@ -177,14 +177,14 @@ func (q *RelayQueue) followClock(now int64) {
 	}
 }
 
-// Add enters a TXN record that was appended at the given time: its shares become pending for their targets, and it
+// Add enters a TXN record that was appended at the given time: its outputs become pending for their targets, and it
 // becomes the last transaction of its session.
 func (q *RelayQueue) Add(r *txn.Record, at int64) {
 	q.serial = r.Serial
 	q.sweep(at)
 	q.remember(r.Session, session{r.Sequence, r.Serial, at})
-	for i := range r.Shares {
-		q.push(r.Shares[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Shares[i].Frames})
+	for i := range r.Outputs {
+		q.push(r.Outputs[i].Target, txn.Parcel{Serial: r.Serial, Frames: r.Outputs[i].Frames})
 	}
 }
 
@@ -200,17 +200,17 @@ func (q *RelayQueue) remember(id uint64, s session) {
 	q.sessions[id], q.last = s, max(q.last, s.at)
 }
 
-// push queues a copy of a transaction's share for its target.
+// push queues a copy of a transaction's output for its target.
 func (q *RelayQueue) push(to txn.Target, p txn.Parcel) {
 	if q.byTarget == nil {
 		q.byTarget, q.open = make(map[txn.Target][]txn.Parcel), make(map[uint64]int)
 	}
 	q.byTarget[to] = append(q.byTarget[to], txn.Parcel{Serial: p.Serial, Frames: bytes.Clone(p.Frames)})
 	q.open[p.Serial]++
-	q.bytes += int64(len(p.Frames)) + shareOverhead
+	q.bytes += int64(len(p.Frames)) + outputOverhead
 }
 
-// Next returns the oldest pending shares of a target, up to about MaxBytes. Their frames must not be modified.
+// Next returns the oldest pending outputs of a target, up to about MaxBytes. Their frames must not be modified.
 func (q *RelayQueue) Next(to txn.Target) []txn.Parcel {
 	parcels := q.byTarget[to]
 	n, size := 0, 0
@@ -220,7 +220,7 @@ func (q *RelayQueue) Next(to txn.Target) []txn.Parcel {
 	return slices.Clone(parcels[:n])
 }
 
-// Finish removes the pending shares that a target has confirmed: those for d.Target up to the serial d.Serial.
+// Finish removes the pending outputs that a target has confirmed: those for d.Target up to the serial d.Serial.
 func (q *RelayQueue) Finish(d txn.Done) {
 	parcels := q.byTarget[d.Target]
 	for ; len(parcels) > 0 && parcels[0].Serial <= d.Serial; parcels = parcels[1:] {
@@ -228,7 +228,7 @@ func (q *RelayQueue) Finish(d txn.Done) {
 		if q.open[serial]--; q.open[serial] == 0 {
 			delete(q.open, serial)
 		}
-		q.bytes -= int64(len(parcels[0].Frames)) + shareOverhead
+		q.bytes -= int64(len(parcels[0].Frames)) + outputOverhead
 		parcels[0] = txn.Parcel{}
 	}
 	if len(parcels) == 0 {
@@ -238,7 +238,7 @@ func (q *RelayQueue) Finish(d txn.Done) {
 	}
 }
 
-// Replay enters a frame of the log of the topic with the id self. Shares that another topic decided are left out: the
+// Replay enters a frame of the log of the topic with the id self. Outputs that another topic decided are left out: the
 // log is then a restored copy, and relaying them under its id would repeat them.
 func (q *RelayQueue) Replay(f protocol.Frame, self uint64) error {
 	switch f.Opcode() {
@@ -248,7 +248,7 @@ func (q *RelayQueue) Replay(f protocol.Frame, self uint64) error {
 			return err
 		}
 		if r.Source != self {
-			r.Shares = nil
+			r.Outputs = nil
 		}
 		q.Add(&r, int64(f.Header().Timestamp()))
 	case protocol.ControlTxnDone:
@@ -282,7 +282,7 @@ func AppendSnapshot(dst []byte, self uint64, q *RelayQueue, m *Marks) []byte {
 	return dst
 }
 
-// Restore reads what AppendSnapshot appended. As Replay, it leaves out the shares of another topic.
+// Restore reads what AppendSnapshot appended. As Replay, it leaves out the outputs of another topic.
 func Restore(src []byte, self uint64) (q RelayQueue, m Marks, err error) {
 	r := protocol.FieldsOf(src)
 	own := r.U64() == self

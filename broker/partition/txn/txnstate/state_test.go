@@ -23,7 +23,7 @@ func frames(t testing.TB, values ...string) []byte {
 			p = protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: 1}
 		}
 		require.NoError(t, b.Add(out, p, nil, []byte(v), nil))
-		all = append(all, b.Shares()[0].Frames...)
+		all = append(all, b.Outputs()[0].Frames...)
 	}
 	return all
 }
@@ -75,8 +75,8 @@ func TestRelayQueueIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 	other := txn.Target{Topic: "other", ID: 8, Partition: 3}
 	done, _ := txn.AppendDone(nil, []txn.Done{{Target: out, Serial: 10}})
 	log := []protocol.Frame{
-		(&txn.Record{Source: 1, Serial: 10, Session: 4, Sequence: 1, Shares: []txn.Share{{Target: out, Frames: frames(t, "a")}, {Target: other, Frames: frames(t, "b")}}}).Frame(),
-		(&txn.Record{Source: 1, Serial: 11, Session: 4, Sequence: 2, Shares: []txn.Share{{Target: out, Frames: frames(t, "c")}}}).Frame(),
+		(&txn.Record{Source: 1, Serial: 10, Session: 4, Sequence: 1, Outputs: []txn.Output{{Target: out, Frames: frames(t, "a")}, {Target: other, Frames: frames(t, "b")}}}).Frame(),
+		(&txn.Record{Source: 1, Serial: 11, Session: 4, Sequence: 2, Outputs: []txn.Output{{Target: out, Frames: frames(t, "c")}}}).Frame(),
 		done,
 	}
 	var replayed, copied RelayQueue
@@ -108,15 +108,15 @@ func TestRelayQueueIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 
 func TestRelayQueueBounds(t *testing.T) {
 	var o RelayQueue
-	big := txn.Request{Shares: []txn.Share{{Target: out, Frames: make([]byte, MaxPending/2)}}}
-	o.Add(&txn.Record{Serial: 1, Shares: big.Shares}, 0)
+	big := txn.Request{Outputs: []txn.Output{{Target: out, Frames: make([]byte, MaxPending/2)}}}
+	o.Add(&txn.Record{Serial: 1, Outputs: big.Outputs}, 0)
 	_, err := o.Admit(&big, 0)
 	require.ErrorIs(t, err, protocol.Throttled)
 	o.Finish(txn.Done{Target: out, Serial: 1})
 	_, err = o.Admit(&big, 0)
 	require.NoError(t, err)
 
-	_, err = o.Admit(&txn.Request{Shares: []txn.Share{{Target: out, Frames: make([]byte, MaxPending)}}}, 0)
+	_, err = o.Admit(&txn.Request{Outputs: []txn.Output{{Target: out, Frames: make([]byte, MaxPending)}}}, 0)
 	require.NoError(t, err, "waiting would not make room for it")
 
 	for id := range uint64(MaxSessions) {
@@ -180,12 +180,12 @@ func TestCheckpointSectionFixture(t *testing.T) {
 	require.Equal(t, fixture, AppendSnapshot(nil, 1, &o, &m))
 }
 
-func TestAShareForOneSubscriptionIsStoredOnce(t *testing.T) {
+func TestAnOutputForOneSubscriptionIsStoredOnce(t *testing.T) {
 	var b txn.Builder
 	var p protocol.Prelude
 	p.RedriveTo(1)
 	require.NoError(t, b.Add(out, p, nil, nil, nil))
-	d := &txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: b.Shares()[0].Frames}}}
+	d := &txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: b.Outputs()[0].Frames}}}
 	var m Marks
 	for _, want := range []uint64{1, 0} {
 		run, err := m.Missing(d)

@@ -50,7 +50,7 @@ func TestAUserWithManyIDsDisplacesOnlyItsOwn(t *testing.T) {
 	require.NoError(t, o.initAs("heir", "nightly"))
 	require.Equal(t, 1, o.idsOf("shop"))
 	o.Expire(0, o.now)
-	require.Empty(t, o.shares)
+	require.Empty(t, o.usages)
 	require.Empty(t, o.sorted)
 }
 

@@ -16,8 +16,8 @@ const headroomRatio = 7
 // CrowdedIDs is the number of IDs from which health warns of a coordinator. No user is refused below it.
 const CrowdedIDs = MaxIDs * 3 / 4
 
-// share is what one user has in a table.
-type share struct {
+// usage is what one user has in a table.
+type usage struct {
 	user       string
 	ids        int
 	partitions int       // of its open transactions
@@ -35,32 +35,32 @@ func headroom(user string, held int) int {
 // join adds a transactional ID and its partitions to the counts of its user, which decide whom the table refuses or
 // evicts first.
 func (t *Table) join(h *holder) {
-	s := t.shares[h.User]
+	s := t.usages[h.User]
 	if s == nil {
-		if t.shares == nil {
-			t.shares = make(map[string]*share)
+		if t.usages == nil {
+			t.usages = make(map[string]*usage)
 		}
-		s = &share{user: h.User}
-		t.shares[h.User] = s
+		s = &usage{user: h.User}
+		t.usages[h.User] = s
 	}
 	s.ids++
 	s.partitions += len(h.targets)
-	h.share = s
+	h.usage = s
 }
 
 // leave takes a transactional ID and its partitions out of the counts of its user, and forgets a user who has no ID
 // left.
 func (t *Table) leave(h *holder) {
-	s := h.share
+	s := h.usage
 	s.ids--
 	s.partitions -= len(h.targets)
 	if s.ids == 0 {
-		delete(t.shares, s.user)
+		delete(t.usages, s.user)
 	}
 }
 
 func (t *Table) idsOf(user string) int {
-	if s := t.shares[user]; s != nil {
+	if s := t.usages[user]; s != nil {
 		return s.ids
 	}
 	return 0
@@ -89,8 +89,8 @@ func (t *Table) RoomFor(id, user string) (bytes int64, err error) {
 func (t *Table) Evict(user, keep string, now int64) bool {
 	var chosen *holder
 	usersIDs := t.idsOf(user)
-	for _, s := range t.shares {
-		if s.ids < usersIDs || chosen != nil && !s.exceeds(chosen.share) {
+	for _, s := range t.usages {
+		if s.ids < usersIDs || chosen != nil && !s.exceeds(chosen.usage) {
 			continue
 		}
 		if h := s.oldestIdle(keep); h != nil && h.idleFor(MinRetention, now) {
@@ -103,8 +103,8 @@ func (t *Table) Evict(user, keep string, now int64) bool {
 	return chosen != nil
 }
 
-// exceeds orders shares by size, and equal ones by name.
-func (s *share) exceeds(other *share) bool {
+// exceeds orders usages by size, and equal ones by name.
+func (s *usage) exceeds(other *usage) bool {
 	if s.ids != other.ids {
 		return s.ids > other.ids
 	}
@@ -112,7 +112,7 @@ func (s *share) exceeds(other *share) bool {
 }
 
 // oldestIdle returns nil if the user has no idle ID other than keep.
-func (s *share) oldestIdle(keep string) *holder {
+func (s *usage) oldestIdle(keep string) *holder {
 	for e := s.idle.Front(); e != nil; e = e.Next() {
 		if h := e.Value.(*holder); h.ID != keep {
 			return h
