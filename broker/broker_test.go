@@ -295,6 +295,7 @@ func TestGroupsArePartOfTheirCheckpointWhenRetentionTakesTheirRecords(t *testing
 	require.Equal(t, uint64(1), offset)
 }
 
+// Guarantee: a failing disk is reported, and loses no acknowledged message.
 func TestFailedDiskIsReportedAndStopsAcks(t *testing.T) {
 	var failing atomic.Bool
 	disk := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {

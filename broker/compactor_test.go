@@ -117,6 +117,7 @@ func drain(t testing.TB, c *partition.Consumer) (list []uint64) {
 	}
 }
 
+// Guarantee: compaction keeps the latest value of each key, and unfinished jobs.
 func TestSubscriptionFromTheStartOfACompactedTopicGetsWhatIsLeft(t *testing.T) {
 	for _, ordered := range []uint64{0, 1} {
 		for _, dies := range []uint64{0, 1} {
@@ -161,6 +162,7 @@ func TestAccountOfACompactedTopicIsRightBeforeAnybodyConsumes(t *testing.T) {
 	require.False(t, k.p.internals().ChecksExpiry, "the gaps are not searched again")
 }
 
+// Guarantee: compaction keeps the latest value of each key, and unfinished jobs.
 func TestWhatAQueueHasNotSettledIsNotCompacted(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	k := compacted(t, b, 5)

@@ -351,6 +351,7 @@ func TestDamageDoesNotHoldRetentionForEver(t *testing.T) {
 	require.Equal(t, 1, empty)
 }
 
+// Guarantee: age alone removes no unfinished job or dead letter.
 func TestRetainSparesUnsettledMessagesFromAgeButNotFromSize(t *testing.T) {
 	for _, size := range []uint64{0, 300 << 10} {
 		var c clock

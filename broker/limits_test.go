@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestJobsAreSettledAtTheLimitOfConsumers(t *testing.T) {
 	const maxConsumers = 10_000
 	topic, err := open(t, Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }}).Create("t", nil)
@@ -43,6 +44,7 @@ func TestJobsAreSettledAtTheLimitOfConsumers(t *testing.T) {
 	require.Empty(t, settleAll(t, fill(1)[0], protocol.SettleAck, grants))
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAQueueIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 	b := open(t, Options{FS: vfs.NewMem(), Now: func() int64 { return 1 }})
 	_, err := b.Create("t", nil)

@@ -143,6 +143,7 @@ func dieAll(t testing.TB, b *Broker, values ...string) (p *Partition, dig func()
 	return p, dig
 }
 
+// Guarantee: a job that fails for good gets exactly one dead letter.
 func TestDeadLettersThatWereDeletedMeanwhileAreMadeAgain(t *testing.T) {
 	for _, crash := range []bool{false, true} {
 		t.Run(fmt.Sprintf("crash=%v", crash), func(t *testing.T) {

@@ -105,6 +105,7 @@ func until(t testing.TB, what string, f func() bool) {
 	require.Eventually(t, f, 2*time.Minute, time.Millisecond, what)
 }
 
+// Guarantee: a job is delivered until it is settled.
 func TestEverySubscriptionGetsEveryMessage(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
@@ -120,6 +121,7 @@ func TestEverySubscriptionGetsEveryMessage(t *testing.T) {
 	require.Equal(t, []string{"a", "b", "c"}, contents(t, p), "the stream still has them")
 }
 
+// Guarantee: a job gets its attempts, each after its backoff.
 func TestNackedMessageComesBackAfterItsPauseAndNotBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c clock
@@ -179,6 +181,7 @@ func TestMessageThatFailsEachTimeIsADeadLetterOnce(t *testing.T) {
 	})
 }
 
+// Guarantee: a job that fails for good gets exactly one dead letter.
 func TestDeadLetterArrivesOnceWhateverTheCrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
@@ -284,6 +287,7 @@ func TestALetterWithNowhereToGoOutlastsItsFailures(t *testing.T) {
 	}
 }
 
+// Guarantee: a lease belongs to one worker, and outlasts reconnects until it ends.
 func TestSubscriptionOutlivesRestartsAndItsNameGetsANewGeneration(t *testing.T) {
 	disk := vfs.NewMem()
 	ctx := context.Background()
@@ -366,6 +370,7 @@ func TestTopicThatDemandsADestinationTellsThePublisher(t *testing.T) {
 	publish(t, p, "a")
 }
 
+// Guarantee: priorities change the order of jobs, and lose none.
 func TestHigherLanesComeFirstAndNothingIsLost(t *testing.T) {
 	disk := vfs.NewMem()
 	b := open(t, options(disk))
@@ -390,6 +395,7 @@ func TestHigherLanesComeFirstAndNothingIsLost(t *testing.T) {
 	check(obtain(t, b, "t"), "y")
 }
 
+// Guarantee: an expired message is not delivered.
 func TestExpiredMessagesAreNotDelivered(t *testing.T) {
 	var c clock
 	b := open(t, at(vfs.NewMem(), &c))

@@ -229,6 +229,7 @@ func TestPartitionThatWasDownLosesWhatWasRemovedMeanwhile(t *testing.T) {
 	require.Equal(t, map[string]uint64{"stays": 6}, readyOf(t, open(t, options(disk))))
 }
 
+// Guarantee: a change of the clock loses nothing.
 func TestClockThatJumpsAheadRemovesNoSubscription(t *testing.T) {
 	var c, passed clock
 	o := at(vfs.NewMem(), &c)

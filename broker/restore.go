@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
-// This file makes a staged topic one of the broker's. See docs/design/backups.md#restoring-a-topic.
+// This file makes a staged topic one of the broker's.
 
 // CheckRestore refuses a restore that cannot succeed, before its backup file is read: for a bad name or setting, a name
 // that is taken, or an upgrade that is not complete.

@@ -24,6 +24,7 @@ func delayed(t testing.TB, due int64, value string) protocol.Run {
 	return run
 }
 
+// Guarantee: a delayed message is published once and never early, unless it is cancelled.
 func TestDelayedMessageEntersTheStreamWhenItIsDueAndOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()

@@ -40,6 +40,7 @@ func reopenFull(t *testing.T, b *Broker, disk *vfs.Mem, c *clock) (*Broker, *byt
 	return logging(t, disk, c)
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestALowerSizeLimitKeepsTheNewestMessagesThatFit(t *testing.T) {
 	const limit = 256 << 10
 	for _, full := range []bool{false, true} {

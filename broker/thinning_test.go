@@ -137,6 +137,7 @@ func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 	}
 }
 
+// Guarantee: retention keeps only what is needed, and tells readers what it removed.
 func TestNothingButANeedStopsAThinning(t *testing.T) {
 	setting := func(id protocol.SettingID, value uint64) func(*testing.T, *snoozedAmongFinished) {
 		return func(t *testing.T, k *snoozedAmongFinished) {

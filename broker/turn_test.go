@@ -43,6 +43,7 @@ func oneEach(name string) *protocol.SubscriptionSpec {
 		uint64(protocol.SettingBackoffMin), 0, uint64(protocol.SettingMaxAttempts), 0)
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestFullConsumerIsWokenWhenItsLeasesEndByThemselves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c clock

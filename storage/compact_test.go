@@ -382,6 +382,7 @@ func TestCompactionWithASmallKeyMapTakesMoreRounds(t *testing.T) {
 	lookups(t, l, 3)
 }
 
+// Guarantee: compaction keeps the latest value of each key, and unfinished jobs.
 func TestTombstonesExpireWithoutRevivingValues(t *testing.T) {
 	m := vfs.NewMem()
 	l, now, passed := aged(t, m, LogOptions{SegmentBytes: 20 << 10})

@@ -30,6 +30,7 @@ func latestValues(t *testing.T, l *Log) map[string]string {
 	return values
 }
 
+// Guarantee: replicas converge.
 func TestReplicasConvergeAfterAnyRewritesAndLeaders(t *testing.T) {
 	for seed := range uint64(150) {
 		rng := rand.New(rand.NewPCG(seed, 121))

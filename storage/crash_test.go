@@ -237,6 +237,7 @@ func TestLogKeepsAcknowledgedFramesAtEveryPowerLoss(t *testing.T) {
 	t.Logf("%d crash images", images)
 }
 
+// Guarantee: a failing disk is reported, and loses no acknowledged message.
 func TestLogSurvivesEveryFailingOperation(t *testing.T) {
 	o := LogOptions{SegmentBytes: 64 << 10, Durable: true}
 	faults := map[string]error{
@@ -280,6 +281,7 @@ func TestLogSurvivesEveryFailingOperation(t *testing.T) {
 	}
 }
 
+// Guarantee: a failing disk is reported, and loses no acknowledged message.
 func TestFlushFailureStopsAcknowledgements(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()

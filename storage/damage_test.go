@@ -102,6 +102,7 @@ func TestDamageThatGrowsIsDetectedAgain(t *testing.T) {
 	}
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestRecoveryIgnoresForgedFramesInTheLastMessage(t *testing.T) {
 	for _, behind := range []int{0, 2} {
 		c := newClock()
@@ -140,6 +141,7 @@ func TestRecoveryIgnoresForgedFramesInTheLastMessage(t *testing.T) {
 	}
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestDamageInASealedSegmentIsReportedToReaders(t *testing.T) {
 	for _, field := range []int64{0, 20, 22, 26, 60} {
 		for _, index := range []bool{true, false} {
@@ -167,6 +169,7 @@ func TestDamageInASealedSegmentIsReportedToReaders(t *testing.T) {
 	}
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestDamageCoversAMissingSegmentAndTheRestIsServed(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()

@@ -19,6 +19,7 @@ func withoutEnds(t testing.TB, m *vfs.Mem) *vfs.Mem {
 	return img
 }
 
+// Guarantee: missing data is reported, and only a repair accepts its loss.
 func TestRecoveryMakesALogReadOnlyIfDurableFramesAreMissing(t *testing.T) {
 	c, m := newClock(), vfs.NewMem()
 	_, l, _ := testLog(t, m, c, LogOptions{Durable: true})

@@ -32,6 +32,7 @@ func twoLives(t *testing.T, c *clock) (m *vfs.Mem, between []byte) {
 	return m.CrashClean(), between
 }
 
+// Guarantee: a bad index, a bad manifest or an unlisted file costs no message.
 func TestManifestFromAnEarlierRunLosesNothing(t *testing.T) {
 	c := newClock()
 	m, between := twoLives(t, c)
@@ -56,6 +57,7 @@ func TestManifestFromAnEarlierRunLosesNothing(t *testing.T) {
 	}
 }
 
+// Guarantee: missing data is reported, and only a repair accepts its loss.
 func TestRecoveryKeepsALogReadOnlyAtEveryStart(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
@@ -105,6 +107,7 @@ func forged(t *testing.T, l *Log, c *clock, ahead uint64) protocol.Frame {
 	return f
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestRecoveryIgnoresAFrameInsideADamagedMessage(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()

@@ -30,6 +30,7 @@ func lockFileOnly(t *testing.T, name string) error {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 }
 
+// Guarantee: a directory has one broker at a time.
 func TestLockExcludesASecondStoreAfterItsFileIsRemovedOrReplaced(t *testing.T) {
 	dir := t.TempDir()
 	lock := filepath.Join(dir, lockName)

@@ -126,6 +126,7 @@ func TestDamageInTheLastGroupCommitNeverReachesAReader(t *testing.T) {
 	}
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestDamageBelowTheSettledIndexIsKeptAndReported(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
@@ -349,6 +350,7 @@ func TestRecoveryNeverTreatsAMissingOrShortSegmentAsEmpty(t *testing.T) {
 	require.Less(t, lost, uint64(100)) // the rest of one segment, not more
 }
 
+// Guarantee: a torn write takes no earlier message, and readers are told of it.
 func TestEpochRisesAfterALostSuffixAndTheErrorGivesThePosition(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()
@@ -418,6 +420,7 @@ func TestLockRefusesASecondStoreAndNamesTheHolder(t *testing.T) {
 	require.NoError(t, openStore(t, m, c).Close())
 }
 
+// Guarantee: a bad index, a bad manifest or an unlisted file costs no message.
 func TestRecoveryQuarantinesUnlistedFiles(t *testing.T) {
 	c := newClock()
 	m := vfs.NewMem()

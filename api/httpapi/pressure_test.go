@@ -30,6 +30,7 @@ func TestAFullTopicAnswers429AndAQueuePauses(t *testing.T) {
 	})
 }
 
+// Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestARedriveNeedsNoRightToAlter(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		const other, redrive = " /v1/topics/t/queues/other", "POST /v1/topics/t/dead-letters/redrive"

@@ -10,6 +10,9 @@
 // A link is one connection that all requests of a user and address share, so concurrent publishes are appended
 // together and a waiting request costs a subscription instead of a connection. An administrative request has a
 // connection of its own, because the server answers a connection's requests one at a time and some of them scan a log.
+//
+// An event stream reports a temporary error with status 200, because EventSource reconnects after a closed connection,
+// but never after another status. The partitions take turns in the pages of a read, because each costs a seek.
 package httpapi
 
 import (

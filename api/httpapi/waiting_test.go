@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/api/httpapi"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestSettlementsPassWhileWaitingReceivesFillTheLimits(t *testing.T) {
 	post := func(verb, body string) string {
 		return fmt.Sprintf("POST%s/%s HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", q, verb, len(body), body)

@@ -186,6 +186,7 @@ func TestGlobs(t *testing.T) {
 	require.False(t, matchGlob(strings.Repeat("*a", 120), strings.Repeat("a", 254)+"b"), "ends")
 }
 
+// Guarantee: failed logins are slowed, and reveal nothing about users.
 func TestStrangersLookAndCostLikeUsers(t *testing.T) {
 	put := passwordOf(t, "pencil")
 	table := withUser(t, New(secret), "app", 0)
@@ -473,6 +474,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestUsersTokensAndRulesAreDeletedAtTheirLimits(t *testing.T) {
 	table := New(secret)
 	name := func(i int) string { return fmt.Sprint("n", i) }

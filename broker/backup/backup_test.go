@@ -103,6 +103,7 @@ func values(t *testing.T, cl *client.Client, topic string) (list []string) {
 	return list
 }
 
+// Guarantee: a backup holds one consistent point in time.
 func TestRestoredBrokerContinuesFromTheCut(t *testing.T) {
 	for _, running := range []bool{true, false} {
 		t.Run(fmt.Sprintf("running %v", running), func(t *testing.T) { testGoesOn(t, running) })

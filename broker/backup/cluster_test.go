@@ -208,6 +208,7 @@ func TestClusterBackupHoldsTheCauseOfEveryMessage(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := clustertest.Start(t)

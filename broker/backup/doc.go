@@ -35,4 +35,21 @@
 // A restore shows a point as a virtualTree, and makes a backup file of it while that is unpacked. A restore into a
 // directory downloads the logs there first, so they are verified in place and moved instead of passing through the
 // backup file.
+//
+// # Design
+//
+// A standalone backup makes no request to the broker, because manifests are replaced atomically and complete frames
+// never change. It holds files by descriptors, since the hard links of a killed backup would keep disk space.
+//
+// A continuous backup continues a segment only if the source has the last stored frame at the same position, which
+// covers failovers and rebuilt replicas. Otherwise a new full copy begins, and the old one is never pruned, because it
+// may be the only copy. Pruning counts the time for which backups have run, since a wrong date looks like a long
+// outage.
+//
+// A restore is refused when retention would take half of a topic, or any unfinished job. A busy topic loses old
+// messages all the time, so a stricter rule would make operators override it by habit. A restore to an earlier point
+// takes revocations from the newest point, but no passwords, which an intruder may have set.
+//
+// A restored topic gets a new ID, because its offsets after the backup will name other messages. In a cluster, the
+// replicas' nodes get the files before the topic is created, so that no single disk acknowledges new messages.
 package backup

@@ -145,6 +145,7 @@ func (want acknowledged) check(t *testing.T, cl *client.Client) {
 	require.Equal(t, want.committed, positions[0].Committed)
 }
 
+// Guarantee: a backup holds one consistent point in time.
 func TestRandomPointsHoldWhatWasAcknowledged(t *testing.T) {
 	soak.Exhaustive(t)
 	for seed := range uint64(soak.Size(1, 8)) {

@@ -194,6 +194,7 @@ func edited(suffix, from, to string) func(*testing.T, []piece) []piece {
 	}
 }
 
+// Guarantee: damage in a backup or its source is reported.
 func TestHostileArchivesAreRefusedAndLeaveNothing(t *testing.T) {
 	whole := sound(t)
 	for name, c := range hostile {
@@ -224,6 +225,7 @@ func refusedWith(t *testing.T, say string, archive []byte) {
 	require.Len(t, left, 1, "%v", left)
 }
 
+// Guarantee: damage in a backup or its source is reported.
 func TestArchiveWithWrongContentsListIsRefused(t *testing.T) {
 	whole := sound(t)
 	for name, c := range map[string]struct {
@@ -252,6 +254,7 @@ func TestArchiveWithWrongContentsListIsRefused(t *testing.T) {
 	}
 }
 
+// Guarantee: damage in a backup or its source is reported.
 func TestTruncatedArchiveIsRefused(t *testing.T) {
 	whole := sound(t)
 	end := bytes.Index(whole, []byte(`{"total"`))

@@ -37,6 +37,7 @@ func killed(t *testing.T, input []byte, pattern string, args ...string) []string
 	return found
 }
 
+// Guarantee: interruptions and pruning leave backups usable.
 func TestKilledBackupOrRestoreLeavesTargetUnchanged(t *testing.T) {
 	b := brokertest.Start(t)
 	cl := open(t, b.Addr())

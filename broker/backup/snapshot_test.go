@@ -284,6 +284,7 @@ func changed(t *testing.T, disk vfs.FS, name string, change func(b []byte)) {
 	require.NoError(t, errors.Join(err, f.Close()))
 }
 
+// Guarantee: damage in a backup or its source is reported.
 func TestDamageIsReportedAndCopiedOnlyIfAllowed(t *testing.T) {
 	clock := func() time.Time { return time.Unix(0, math.MaxInt64/2) }
 	for name, c := range map[string]struct {

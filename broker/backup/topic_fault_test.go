@@ -28,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestKilledRestoreLeavesNothing(t *testing.T) {
 	onEachSite(t, func(s *site) {
 		archive := s.deleted(2)
@@ -49,6 +50,7 @@ func TestKilledRestoreLeavesNothing(t *testing.T) {
 	})
 }
 
+// Guarantee: a topic is restored whole or not at all, and replaces no other.
 func TestTopicThatIsCreatedDuringARestoreStays(t *testing.T) {
 	onEachSite(t, func(s *site) {
 		commit := s.prepared(s.cl, s.deleted(2), "orders")
@@ -256,6 +258,7 @@ func (s *site) crashAtEachStep(armed *atomic.Pointer[tripwire], crash func()) {
 	s.requireTidy(65 * time.Second)
 }
 
+// Guarantee: a topic is restored whole or not at all, and replaces no other.
 func TestCrashAtEachStepOfARestore(t *testing.T) {
 	soak.Exhaustive(t)
 	var armed atomic.Pointer[tripwire]

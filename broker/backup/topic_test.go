@@ -174,6 +174,7 @@ func (s *site) deleted(count uint32, settings ...protocol.Setting) []byte {
 	return archive
 }
 
+// Guarantee: a topic is restored whole or not at all, and replaces no other.
 func TestDeletedTopicComesBackWithItsState(t *testing.T) {
 	onEachSite(t, func(s *site) {
 		ctx, cl := s.Context(), s.cl

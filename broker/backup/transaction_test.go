@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
+// Guarantee: a committed transaction is completed.
 func TestRestoredBrokerCompletesAPendingTransactionOnce(t *testing.T) {
 	var blocked atomic.Bool
 	b := brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) {

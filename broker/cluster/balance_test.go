@@ -215,6 +215,7 @@ func TestStatusNamesAnObstacleOnlyWhileItKeepsTheCountsUneven(t *testing.T) {
 	}, balancing(cluster.BalanceAll))
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestReliefLeavesTheReserveOfItsDestinationFree(t *testing.T) {
 	options := balancing(cluster.BalanceAll)
 	options.Broker = func(o *broker.Options) { o.ReserveBytes = 1 << 20 }

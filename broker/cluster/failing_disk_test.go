@@ -78,6 +78,7 @@ func TestUnreadableReplicaIsRebuilt(t *testing.T) {
 	}
 }
 
+// Guarantee: a failing disk is reported, and loses no acknowledged message.
 func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
 	var bad badSectors
 	run(t, func(t *testing.T, c *clustertest.Cluster) {

@@ -24,6 +24,7 @@ func sendWithID(t *testing.T, cl *client.Client, id, value string, patience time
 	return ack, err
 }
 
+// Guarantee: a message ID is stored once within its window.
 func TestIDsSurviveFailoverOnlyWithTheirMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := clustertest.Start(t)

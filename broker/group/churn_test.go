@@ -108,6 +108,7 @@ func (w *world) rest() {
 	}
 }
 
+// Guarantee: a partition has one owner in a group.
 func TestChurnNeverHasTwoOwnersAndEndsInBalance(t *testing.T) {
 	names := []string{"clicks", "orders", "users"}
 	runs := max(10, 60/soak.Step(3))
@@ -184,6 +185,7 @@ func TestMembersGoOnOverARestartOfTheCoordinator(t *testing.T) {
 	}
 }
 
+// Guarantee: a partition has one owner in a group.
 func TestChurnWithRestartsNeverHasTwoOwners(t *testing.T) {
 	names := []string{"clicks", "orders", "users"}
 	for seed := range 20 {
@@ -217,6 +219,7 @@ func quantile(pauses []int64, q float64) float64 {
 	return float64(pauses[min(len(pauses)-1, int(q*float64(len(pauses))))]) / float64(ms)
 }
 
+// Guarantee: a rebalance pauses only the partitions that move.
 func TestMovedPartitionsPauseLessThanASecond(t *testing.T) {
 	for _, kills := range []bool{false, true} {
 		w := newWorld(t, 5, DefaultConfig())

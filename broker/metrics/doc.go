@@ -7,4 +7,7 @@
 // and the tests of the dashboard and alerts are derived from it.
 //
 // The package is pure: it knows no clock, no file and no socket.
+//
+// Metrics are totals by default, because series for every topic make a scrape expensive. There is no series for "other"
+// topics: it would shrink when a topic got its own, which Prometheus takes for a restart.
 package metrics

@@ -9,4 +9,8 @@
 //
 // A Server starts before the broker is opened, so that recovery can be observed, and stops after the broker is
 // closed.
+//
+// The probes ignore failed partitions and a full disk. A restart repairs neither, and an unready broker loses the
+// consumers that would free space. Readiness depends on reaching a majority and not on leaders, so an election makes no
+// node unready.
 package monitoring

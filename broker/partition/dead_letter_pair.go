@@ -13,8 +13,7 @@ import (
 
 // deadLetterPair keeps two queues of a dead-letter topic in step. If that topic is also an SQS queue, operators see its
 // letters through the queue dead-letters, and SQS clients through a queue of their own. A letter that is removed
-// through one must disappear from both, so it is acked in the other with a SETTLE record in the same append. See
-// docs/design/gateway.md#sqs-dead-letters.
+// through one must disappear from both, so it is acked in the other with a SETTLE record in the same append.
 type deadLetterPair struct {
 	letters, sqs *queueState // both nil unless both exist
 

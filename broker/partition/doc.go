@@ -40,7 +40,7 @@
 //
 // A goroutine takes locks in this order, and may skip any:
 //
-//  1. retention.Service.turn, or Compactor.turn, or Timer.turn, or recurring.Publisher.turn
+//  1. retention.Service.turn, or Compactor.turn, or Timer.turn, or cron.Publisher.turn
 //  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
 //  4. checkpoint.Saver.saving, or letters.Receiver.turn
@@ -76,4 +76,26 @@
 // also triggers this rebuild. A leader that steps down discards its Core, because the new leader may truncate
 // records that the state already includes. Large state is in chunks that consecutive checkpoints share; see
 // package checkpoint.
+//
+// # Design
+//
+// Records name their queue by a generation that is never reused, so a lease of a deleted queue cannot be confused with
+// one of its successor.
+//
+// Expiry is evaluated when a message is about to be used or counted, because a timer for each message would cost memory
+// for the whole backlog.
+//
+// No worker holds a suspect on its last attempt together with another suspect. Separating much earlier attempts would
+// slow the recovery from a rolling restart, and emptying the worker first would idle it behind one long job.
+//
+// The partitions of a queue share max_in_flight without a coordinator: one that needs slots claims them, and then
+// counts the others'. Leases outlast a change of leader, so a coordinator would have to ask every partition after each
+// failover.
+//
+// A rewind waits for running jobs. If it revoked their leases, the handlers would continue beside the replay, and an
+// ordered key could run twice at once. It skips the finished steps of flows, because the replayed first job returns
+// them again.
+//
+// A pause is a reserved entry in a queue's settings that clients never see, because those that send settings back would
+// undo or repeat it.
 package partition

@@ -50,6 +50,7 @@ func sendFirst(t *testing.T, p *Core, id uint64) error {
 	return p.AppendOnce([]storage.Entry{batchOf(t, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: id})}, false, nil)[0].Err
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAClosedProducerFreesItsPlaceInAnOverdraft(t *testing.T) {
 	p := overdrawProducers(t)
 	p.rt.ClosedProducers = 1

@@ -30,6 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+// Guarantee: missing data is reported, and only a repair accepts its loss.
 func TestRepairGivesUpExactlyWhatIsLost(t *testing.T) {
 	stopped, killed := fixture(t)
 	for _, c := range []struct {

@@ -135,6 +135,7 @@ func TestAuthProofsCannotBeReplayed(t *testing.T) {
 	})
 }
 
+// Guarantee: failed logins are slowed, and reveal nothing about users.
 func TestAuthThrottlesGuessingWithoutFloodingTheLog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)

@@ -27,4 +27,20 @@
 //
 // Requests on different handles are not ordered, except that a SETTLE takes effect after every earlier run. A SETTLE
 // whose connection ends before its answer may have taken effect.
+//
+// # Design
+//
+// With many partitions or single messages, most of a publish's cost is fixed for each append and each thread switch,
+// which a publish loop shares among connections. It calls the same functions as a reader, so rights, quotas and metrics
+// need no second version. A loop reads nothing while it flushes, so it leaves the flush to a worker if the disk is slow
+// or contended.
+//
+// Small state is embedded in a connection's structs, because with a thousand connections it has left the CPU caches by
+// the next message. Those structs point into themselves, and must not be copied.
+//
+// Idle connections are still pinged, because proxies close silent ones, and TCP keepalive does not find a frozen
+// process. In a drain the client closes the connection, because the broker cannot tell an idle client from a busy
+// worker.
+//
+// Handshakes are paced but hold no slot, because slow or silent peers could take all slots.
 package server

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
+// Guarantee: a rebalance pauses only the partitions that move.
 func TestGroupRebalancePausesOnlyMovedPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -216,6 +217,7 @@ func TestGroupWithMembersRefusesCommitsWithoutAnEpoch(t *testing.T) {
 	})
 }
 
+// Guarantee: a seek moves the running members of a group.
 func TestGroupSeekMovesRunningMembers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

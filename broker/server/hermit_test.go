@@ -39,6 +39,7 @@ func commitHermit(t *testing.T, addr, group, topic string, offset uint64) error 
 	return nil
 }
 
+// Guarantee: HermitMQ's clients work unchanged.
 func TestHermitClientsProduceConsumeAndCommit(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
@@ -133,6 +134,7 @@ func TestHermitErrorsCloseAndAppendNothing(t *testing.T) {
 	})
 }
 
+// Guarantee: HermitMQ's clients work unchanged.
 func TestHermitAndNativeClientsReadEachOther(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := startBroker(t)

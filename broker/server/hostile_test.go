@@ -176,6 +176,7 @@ type encoded []byte
 
 func (r encoded) AppendTo(b []byte) []byte { return append(b, r...) }
 
+// Guarantee: malformed input is refused, and does not harm the broker.
 func TestBadInputIsAnsweredOrDisconnected(t *testing.T) {
 	const handle = 1
 	for name, c := range hostile(handle) {
@@ -207,6 +208,7 @@ func TestBadInputIsAnsweredOrDisconnected(t *testing.T) {
 	}
 }
 
+// Guarantee: a batch is stored whole or not at all.
 func TestBadInputPartialFramesAppendNothing(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
@@ -338,6 +340,7 @@ func TestLimitsIncompleteFramesStayWithinTheBudget(t *testing.T) {
 	})
 }
 
+// Guarantee: malformed input is refused, and does not harm the broker.
 func TestBadInputRandomBytesNeverStopTheBroker(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestInMemoryRetentionMakesRoom(t *testing.T) {
 	const size = 8 << 20
 	testenv.Run(t, func(t *testing.T) {
@@ -35,6 +36,7 @@ func TestInMemoryRetentionMakesRoom(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestInMemoryTopicsLeaveTheReserve(t *testing.T) {
 	const size = 4 << 20
 	testenv.Run(t, func(t *testing.T) {

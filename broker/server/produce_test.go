@@ -66,6 +66,7 @@ func requireNoError(t testing.TB, err error) {
 	}
 }
 
+// Guarantee: a batch is stored whole or not at all.
 func TestProduceRefusedRunDoesNotAffectItsNeighbors(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

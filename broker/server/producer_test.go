@@ -48,6 +48,7 @@ func (p *peer) answer(handle uint32) (s string) {
 	}
 }
 
+// Guarantee: a producer stores each message once and in order, and reports its outcome.
 func TestProducerRetryOnAnotherConnectionIsStoredOnce(t *testing.T) {
 	for _, level := range []protocol.Level{protocol.LevelWritten, protocol.LevelDurable} {
 		t.Run(level.String(), func(t *testing.T) {

@@ -127,6 +127,7 @@ func TestQueueRetentionUnderASlowConsumerLosesNothingElse(t *testing.T) {
 	})
 }
 
+// Guarantee: a trace shows what happened to a message.
 func TestQueuePeekAndTraceShowAMessagesHistory(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p, h := queueOn(t)

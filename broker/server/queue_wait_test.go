@@ -94,6 +94,7 @@ func TestQueueUnsubscribeReleasesHeldMessages(t *testing.T) {
 	})
 }
 
+// Guarantee: a confirmed ack is durable.
 func TestSettleIsAnsweredAtTheTopicsDurability(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, disk := gated(t)

@@ -314,6 +314,7 @@ func TestRightsToWriteAreRequiredForRuns(t *testing.T) {
 // openEnd is the end of a topic as root sees it.
 func (p *peer) openEnd(s *secured, topic string) uint64 { return s.as("root").open(topic, 0).End }
 
+// Guarantee: every request needs its rights.
 func TestRightsRevocationEndsRunningOperations(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
@@ -490,6 +491,7 @@ func TestAuthConnectionEndsWithItsToken(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestQuotasOfUsers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)

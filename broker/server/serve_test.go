@@ -95,6 +95,7 @@ func tiny(t *testing.T, b *brokertest.Broker) *peer {
 	return p
 }
 
+// Guarantee: a slow or flooding client does not stop others.
 func TestDeliveryToASlowConsumerDelaysNoOther(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)
@@ -143,6 +144,7 @@ func values(d delivery) (list []string) {
 	return list
 }
 
+// Guarantee: a slow or flooding client does not stop others.
 func TestTimeoutClosesAPeerThatReadsNothing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -252,6 +254,7 @@ func TestTimeoutPingsIdlePeersAndClosesDeadOnes(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestLimitsExcessConnectionIsToldWhy(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Connections = 2 }})
@@ -268,6 +271,7 @@ func TestLimitsExcessConnectionIsToldWhy(t *testing.T) {
 	})
 }
 
+// Guarantee: a clean stop answers the requests that it has accepted.
 func TestShutdownAnswersWhatWasReadAndRefusesTheRest(t *testing.T) {
 	onEachNetwork(t, func(t *testing.T) {
 		b := startBroker(t)

@@ -279,6 +279,7 @@ func partition(t testing.TB, b *brokertest.Broker, topic string, n uint32) *brok
 	return part
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestStreamSubscriptionsAreBounded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

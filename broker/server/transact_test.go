@@ -24,6 +24,7 @@ func wholeTransaction(t *testing.T, in txn.Input, topics ...string) *txn.Part {
 	return &txn.Part{Total: uint32(len(data)), Data: data}
 }
 
+// Guarantee: every request needs its rights.
 func TestTransactionNeedsEveryRight(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)

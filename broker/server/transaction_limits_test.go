@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAnswersFreeTheLimitsOnUnansweredTransactions(t *testing.T) {
 	for setting, room := range map[string]int{"transaction_inflight": 256 << 20, "transaction_inflight_broker": 100 << 10} {
 		testenv.Run(t, func(t *testing.T) {

@@ -299,6 +299,7 @@ func TestLateDropKeepsTheLettersOfANewTopic(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestUnusedBindingsAreLimitedAndExpire(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client(client.RequestTimeout(time.Second))

@@ -401,6 +401,7 @@ func TestSchemaCheckDoesNotWaitForAnOpenTransaction(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestSchemaBytesOfAClusterAreLimited(t *testing.T) {
 	s := meta.New(meta.Genesis{Nodes: []meta.Node{{ID: 1}}, Topics: []*meta.Topic{{Name: "t", ID: 1},
 		{Name: "large", ID: 2, Schemas: schemawire.History{{Number: 1, Document: strings.Repeat(" ", 16<<20-len("true"))}}}}})

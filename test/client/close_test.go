@@ -169,6 +169,7 @@ func TestProducerReportsFailuresWithoutACallback(t *testing.T) {
 	})
 }
 
+// Guarantee: a producer stores each message once and in order, and reports its outcome.
 func TestCloseDuringConcurrentAsyncCallsEachCallbackOnce(t *testing.T) {
 	for round := range 10 {
 		runSubtest(t, fmt.Sprint(round), func(t *testing.T) {

@@ -52,6 +52,7 @@ func requireRouted(t *testing.T, p *client.Producer, partitions uint32) {
 	}
 }
 
+// Guarantee: clients follow the changes of their topic.
 func TestProducerFollowsItsTopic(t *testing.T) {
 	for name, opts := range map[string][]client.ProducerOption{"default": nil, "named": {client.ProducerName("n")}, "no retry": {client.NoRetry()}} {
 		runSubtest(t, name, func(t *testing.T) {
@@ -115,6 +116,7 @@ func TestProducerSpreadsKeylessMessagesOverASmallerTopic(t *testing.T) {
 	})
 }
 
+// Guarantee: clients follow the changes of their topic.
 func TestProducerFollowsTheMessageLimit(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
@@ -338,6 +340,7 @@ func (b *background) take() []string {
 	return seen
 }
 
+// Guarantee: clients follow the changes of their topic.
 func TestConsumersFollowNewPartitions(t *testing.T) {
 	for kind := range consumerKinds {
 		for _, after := range []time.Duration{time.Second, 5001 * time.Millisecond, 9999 * time.Millisecond} { // at any point between two polls
@@ -361,6 +364,7 @@ func TestConsumersFollowNewPartitions(t *testing.T) {
 	}
 }
 
+// Guarantee: clients follow the changes of their topic.
 func TestConsumersNoticeThatTheirTopicIsDeleted(t *testing.T) {
 	for kind := range consumerKinds {
 		runSubtest(t, kind, func(t *testing.T) {

@@ -45,6 +45,7 @@ func committedOffsets(t *testing.T, c *client.Client) (list []uint64) {
 	return list
 }
 
+// Guarantee: a group commits only finished records, and keeps its commits.
 func TestGroupCommitsOnlyFinishedRecords(t *testing.T) {
 	three := func(b *client.GroupBatch, then func()) {
 		for rec := range b.Records() {
@@ -128,6 +129,7 @@ func TestGroupRepeatsTheRecordAtWhichTheLoopBreaks(t *testing.T) {
 	}
 }
 
+// Guarantee: a group commits only finished records, and keeps its commits.
 func TestGroupYieldsUnreadRecordsAsTheNextBatch(t *testing.T) {
 	for name, opts := range map[string][]client.GroupOption{"automatic": nil, "manual": {client.ManualCommit()}} {
 		t.Run(name, func(t *testing.T) {

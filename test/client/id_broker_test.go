@@ -91,6 +91,7 @@ func (x *idTopic) stored(topic string) string {
 	return strings.Join(list, " ")
 }
 
+// Guarantee: a message ID is stored once within its window.
 func TestIDsInOneBatchHaveSeparateOutcomes(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0 t/0@1", x.send("a=1 b=2"))
@@ -163,6 +164,7 @@ func TestAnIDWithOtherHeadersIsAConflictUnlessTheyAreForTracing(t *testing.T) {
 	})
 }
 
+// Guarantee: a message ID is stored once within its window.
 func TestIDsSurviveRestartsAndTrimsUntilTheirWindowEnds(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0", x.send("a=1"))
@@ -215,6 +217,7 @@ func TestIDsSurviveAClockSetBackDuringShutdown(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestIDTableWhenFullRefusesNewIDsAndForgetsNone(t *testing.T) {
 	runIDs(t, func(x *idTopic) {
 		require.Equal(x, "t/0@0", x.send("a=1"))

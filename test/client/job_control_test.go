@@ -36,6 +36,7 @@ func publishForTenants(t testing.TB, c *client.Client, topic string, from, to, n
 	require.NoError(t, p.Close(t.Context()))
 }
 
+// Guarantee: a queue keeps its rules for keys.
 func TestSmallTenantKeepsItsTurnAfterAFailover(t *testing.T) {
 	for _, partitions := range []int{1, 12} {
 		if testing.Short() && partitions > 1 {
@@ -200,6 +201,7 @@ func TestCancelSparesTheOtherJobsOfATicket(t *testing.T) {
 	})
 }
 
+// Guarantee: the latest job of a key runs.
 func TestLatestRunsTheLastChangeDespiteDelaysAndAFailover(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		cluster := clustertest.Start(t)

@@ -428,6 +428,7 @@ func TestNumberingRestartsAfterALostSuffix(t *testing.T) {
 	})
 }
 
+// Guarantee: a newer producer of the same name fences the older one.
 func TestProducerStopsWhenFenced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()

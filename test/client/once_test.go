@@ -224,6 +224,7 @@ func TestIdempotenceStoresDelayedMessagesOnceAcrossDisconnects(t *testing.T) {
 	}
 }
 
+// Guarantee: a newer producer of the same name fences the older one.
 func TestProducerNameFencesTheOlderProducer(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

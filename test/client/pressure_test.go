@@ -102,6 +102,7 @@ func (p pressed) backlog() protocol.Backlog {
 
 func everyValue(string) bool { return true }
 
+// Guarantee: backlog limits and pauses hold back work without losing it.
 func TestBacklogLimitBlocksProducersInOrder(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := pressedTopic(t, testenv.Start(t).Client(), client.TopicMaxBacklog(10))
@@ -204,6 +205,7 @@ func TestBacklogDropsExpiredMessagesWithoutAConsumer(t *testing.T) {
 	})
 }
 
+// Guarantee: backlog limits and pauses hold back work without losing it.
 func TestBacklogLimitExemptions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -251,6 +253,7 @@ func TestBacklogLimitIsReportedToAWorkerThatFillsItsOwnTopic(t *testing.T) {
 	})
 }
 
+// Guarantee: backlog limits and pauses hold back work without losing it.
 func TestPauseLastsUntilResume(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
@@ -302,6 +305,7 @@ func (p pressed) redriveFailed() (uint64, error) {
 	return stats.Redriven, err
 }
 
+// Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestARedriveReachesOnlyTheQueueThatFailed(t *testing.T) {
 	for _, restart := range []string{"none", "crash", "clean"} {
 		t.Run(restart, func(t *testing.T) {
@@ -345,6 +349,7 @@ func TestARedriveReachesOnlyTheQueueThatFailed(t *testing.T) {
 	}
 }
 
+// Guarantee: backlog limits and pauses hold back work without losing it.
 func TestBacklogPauseAndRedriveOnACluster(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := clustertest.Start(t)

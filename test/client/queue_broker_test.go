@@ -158,6 +158,7 @@ func TestQueueDrainedMessagesKeepTheirAttempt(t *testing.T) {
 	})
 }
 
+// Guarantee: a lease belongs to one worker, and outlasts reconnects until it ends.
 func TestQueueLeasesSurviveABrokerRestart(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		runSubtest(t, fmt.Sprint("clean=", clean), func(t *testing.T) {

@@ -251,6 +251,7 @@ func TestSettleSendsEachVerbAndWaitsForTheResponse(t *testing.T) {
 	}
 }
 
+// Guarantee: a lease belongs to one worker, and outlasts reconnects until it ends.
 func TestSettleReportsALostLease(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
@@ -302,6 +303,7 @@ func refuseReclaims(t *testing.T, conn *clienttest.Conn, n int) {
 	}
 }
 
+// Guarantee: a lease belongs to one worker, and outlasts reconnects until it ends.
 func TestQueueReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)

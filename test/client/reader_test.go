@@ -81,6 +81,7 @@ func read(t *testing.T, s *clienttest.Script, opts ...client.ReadOption) (*clien
 	return conn, r
 }
 
+// Guarantee: a reader gets no silent gaps or duplicates.
 func TestReadResumesAfterALostConnectionWithoutGapsOrDuplicates(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
@@ -224,6 +225,7 @@ func TestReadRefetchesAFrameCorruptedInTransit(t *testing.T) {
 	})
 }
 
+// Guarantee: damage is reported and never served, and intact messages stay readable.
 func TestReadReportsAndCanSkipDamage(t *testing.T) {
 	for _, skip := range []bool{false, true} {
 		runSubtest(t, fmt.Sprint("skip=", skip), func(t *testing.T) {

@@ -105,6 +105,7 @@ func (r *recreation) all() (list []string) {
 
 func placedValue(rec *client.Record) string { return fmt.Sprintf("%d:%s", rec.Partition, rec.Value) }
 
+// Guarantee: a reader gets no silent gaps or duplicates.
 func TestReaderFailsWhenItsTopicIsRecreated(t *testing.T) {
 	for name, tc := range map[string]struct {
 		opts  []client.ReadOption

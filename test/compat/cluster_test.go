@@ -70,6 +70,7 @@ func openCluster(t *testing.T, dir string) *clustertest.Cluster {
 	return c
 }
 
+// Guarantee: every release's data opens whole, and the last release's programs work.
 func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 	for _, f := range clusterFixtures {
 		t.Run(f.name, func(t *testing.T) {

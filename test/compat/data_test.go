@@ -442,6 +442,7 @@ func (f fixture) requireTimers(t *testing.T, b *brokertest.Broker, c *client.Cli
 	}
 }
 
+// Guarantee: every release's data opens whole, and the last release's programs work.
 func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 	for _, f := range standaloneFixtures {
 		t.Run(f.name, func(t *testing.T) {
@@ -464,6 +465,7 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 	}
 }
 
+// Guarantee: every release's data opens whole, and the last release's programs work.
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
 	for _, f := range backupFixtures {
 		format := 2

@@ -89,6 +89,7 @@ func inParallel(t *testing.T, name string, test func(*testing.T)) {
 	})
 }
 
+// Guarantee: every release's data opens whole, and the last release's programs work.
 func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 	t.Parallel()
 	bin := buildRelease(t)

@@ -89,6 +89,7 @@ func placeUntilFull(t *testing.T, c *client.Client, partitions uint32) (stored i
 	return stored
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestEmittedEventsOfAFullTopicReachTheQueuesThatWantThem(t *testing.T) {
 	eachEmitter(t, func(t *testing.T, emit emitter) {
 		cluster := clustertest.Start(t)
@@ -124,6 +125,7 @@ func TestEmittedEventsOfAFullTopicReachTheQueuesThatWantThem(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestEndlessEventsStopAtTheCeilingAndLoseNoAttempt(t *testing.T) {
 	eachEmitter(t, func(t *testing.T, emit emitter) {
 		c := testenv.Start(t).Client()

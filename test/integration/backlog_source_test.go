@@ -39,6 +39,7 @@ func publishUntilFull(t *testing.T, c *client.Client, topic string) (stored int)
 	}
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAFullTopicAcceptsTheStepsOfItsOwnJobs(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
@@ -72,6 +73,7 @@ func TestAFullPartitionAcceptsSuccessorsFromAnotherOfItsTopic(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestFullTopicsThatFeedEachOtherDrain(t *testing.T) {
 	for _, ring := range [][]string{{"a", "b"}, {"a", "b", "c"}} {
 		testenv.Run(t, func(t *testing.T) {

@@ -69,6 +69,7 @@ func TestNoTransactionIsAdmittedToAFullBacklogBehindOneInDoubt(t *testing.T) {
 	}
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestATransactionIsAdmittedToAFullBacklogBeforeItTimesOut(t *testing.T) {
 	for timeout, admitted := range map[time.Duration]bool{4 * time.Second: true, time.Minute: false} {
 		testenv.Run(t, func(t *testing.T) {

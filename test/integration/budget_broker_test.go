@@ -86,6 +86,7 @@ func healthOf(n *clustertest.Node) (problems []adminwire.HealthProblem, notices 
 	return report.Problems(all), strings.Join(health.Describe(n.Broker.Warnings(), all, true), "\n")
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestDelaysAreRefusedUntilTheyHaveFired(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		n, c := startStandalone(t)
@@ -119,6 +120,7 @@ func TestDelaysAreRefusedUntilTheyHaveFired(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestNewIDsAreRefusedAndRepeatsStillRecognized(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		n, c := startStandalone(t)
@@ -188,6 +190,7 @@ func TestHealthNamesTheLargestUsers(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAFullTopicCanStillGetConsumers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, c := startStandalone(t)
@@ -199,6 +202,7 @@ func TestAFullTopicCanStillGetConsumers(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestWithoutAnyRoomWorkDrainsAndNothingIsCreated(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		n, c := startStandalone(t)

@@ -286,6 +286,7 @@ func TestAdvanceFiresEveryOccurrence(t *testing.T) {
 	})
 }
 
+// Guarantee: a schedule publishes each occurrence once, with the rights and quota of its owner.
 func TestClockJumps(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var jump atomic.Int64

@@ -70,6 +70,7 @@ func (s *secured) stat(t *testing.T, name string) uint64 {
 	return stats.Get(name)
 }
 
+// Guarantee: a schedule publishes each occurrence once, with the rights and quota of its owner.
 func TestSchedulesShareTheirOwnersQuota(t *testing.T) {
 	for name, quotas := range map[string]access.Quotas{"bytes": {Bytes: 2300}, "messages": {Messages: 2}} {
 		t.Run(name, func(t *testing.T) {
@@ -115,6 +116,7 @@ func TestProducersGetWhatSchedulesLeaveOfAQuota(t *testing.T) {
 	})
 }
 
+// Guarantee: a schedule publishes each occurrence once, with the rights and quota of its owner.
 func TestAScheduleStopsWhenItsOwnerMayNotWrite(t *testing.T) {
 	for problem, revoke := range map[string]func(*testing.T, *client.Client) error{
 		"user ann, does not exist": func(t *testing.T, root *client.Client) error { return root.DeleteUser(t.Context(), "ann") },
@@ -224,6 +226,7 @@ func TestAnOwnedScheduleWaitsForTheServer(t *testing.T) {
 	})
 }
 
+// Guarantee: a schedule publishes each occurrence once, with the rights and quota of its owner.
 func TestTheOwnerSurvivesAFailover(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var token client.Option

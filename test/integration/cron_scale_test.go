@@ -47,6 +47,7 @@ func countSchedules(t testing.TB, c *client.Client) (n int) {
 	return n
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestSchedulesCountAgainstTheMemoryBudget(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -55,6 +55,7 @@ func (w *watched) read() error { return errorOf(w.file.ReadAt(make([]byte, 10), 
 
 func errorOf[T any](_ T, err error) error { return err }
 
+// Guarantee: a failing disk is reported, and loses no acknowledged message.
 func TestCallsAreReportedInTime(t *testing.T) {
 	for name, call := range map[string]func(*watched) error{
 		"Open":      func(w *watched) error { return errorOf(w.Open(segment)) },

@@ -95,6 +95,7 @@ func (s *site) endInEveryWay(fill func()) {
 	require.Equal(s, []string{"dead"}, s.values("t.dlq"))
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestJobsEndInEveryWayOnAFullDisk(t *testing.T) {
 	t.Run("in memory", func(t *testing.T) {
 		onStandalone(t, inMemory(t), func(s *site) {
@@ -137,6 +138,7 @@ func (s *site) continueBriefly(d *client.Delivery) error {
 	return d.Then(ctx, client.Message{Value: make([]byte, 50_000)})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestFlowsLeaveSpaceForAcksAndTrims(t *testing.T) {
 	t.Run("in memory", func(t *testing.T) {
 		onStandalone(t, inMemory(t), func(s *site) {
@@ -172,6 +174,7 @@ func TestALeaderThatAcksAheadDoesNotRelyOnTheReserveOfItsFollowers(t *testing.T)
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestALeaderStopsAckingAheadSoThatJobsEndOnFullFollowers(t *testing.T) {
 	onCluster(t, []client.TopicOption{client.TopicReplicaAck(protocol.ReplicaAckLeader)}, func(s *site) {
 		s.endInEveryWay(func() {
@@ -186,6 +189,7 @@ func TestALeaderStopsAckingAheadSoThatJobsEndOnFullFollowers(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestFullFollowersStopLeasesAndPutPartsFirst(t *testing.T) {
 	onCluster(t, nil, func(s *site) {
 		q, followers := s.queue(client.Prefetch(1)), s.Others(s.Leader("t", 0))
@@ -268,6 +272,7 @@ func onSmallDisk(t *testing.T, test func(s *site, free func(bytes uint64))) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestLeasesStopBeforeTheReserveIsUsedUp(t *testing.T) {
 	onSmallDisk(t, func(s *site, free func(uint64)) {
 		q := s.queue(client.Prefetch(1))
@@ -294,6 +299,7 @@ func TestLeasesStopBeforeTheReserveIsUsedUp(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestCallbacksAndDueMessagesWaitForSpaceWithoutStoppingRetries(t *testing.T) {
 	onSmallDisk(t, func(s *site, free func(uint64)) {
 		ctx, q := s.Context(), s.queue()
@@ -320,6 +326,7 @@ func TestCallbacksAndDueMessagesWaitForSpaceWithoutStoppingRetries(t *testing.T)
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestDelayedSuccessorsAreRefusedOnlyWhileDelaysOverdrawTheBudget(t *testing.T) {
 	onCluster(t, nil, func(s *site) {
 		s.endInEveryWay(func() {
@@ -341,6 +348,7 @@ func TestDelayedSuccessorsAreRefusedOnlyWhileDelaysOverdrawTheBudget(t *testing.
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestJobsDieAndTopicsAreDeletedAtTheLimitsOfTopicsAndPartitions(t *testing.T) {
 	for setting, limit := range map[string]func(*broker.Options){
 		"limits.topics":     func(o *broker.Options) { o.Topics = 2 },

@@ -61,6 +61,7 @@ func awaitCount(t *testing.T, want int64, counter *atomic.Int64) {
 	require.Equal(t, want, counter.Load())
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestABacklogOfBatchesDrainsWithoutARefusal(t *testing.T) {
 	for name, option := range map[string]client.QueueOption{
 		"strict priorities": client.StrictLanes(),
@@ -88,6 +89,7 @@ func TestABacklogOfBatchesDrainsWithoutARefusal(t *testing.T) {
 	}
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestNestedBatchesFinishInBoundedMemory(t *testing.T) {
 	for name, c := range map[string]struct {
 		limit func(*broker.Options)
@@ -192,6 +194,7 @@ func TestOpenBatchesEndFirstOnAFullDisk(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestNestedBatchesHaveAReserveBeyondTheLimit(t *testing.T) {
 	onStandalone(t, limitBatches, func(s *site) {
 		q := s.queue(client.Prefetch(30), client.AutoExtend(time.Hour))
@@ -216,6 +219,7 @@ func TestNestedBatchesHaveAReserveBeyondTheLimit(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestTheStepsOfBlockedKeysHideNoOtherBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const jobs = 20

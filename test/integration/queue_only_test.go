@@ -44,6 +44,7 @@ func (s flowSite) readAsGroup(topic string) (values []string) {
 	return values
 }
 
+// Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestReadersSkipWhatIsMeantForOneQueue(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {

@@ -48,6 +48,7 @@ func forEachRedrive(t *testing.T, kinds []client.RedriveOptions, test func(s flo
 	}
 }
 
+// Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestARedriveArrivesAlthoughTheFilterChangesMeanwhile(t *testing.T) {
 	forEachRedrive(t, []client.RedriveOptions{{}, {Into: "a"}}, func(s flowSite, o client.RedriveOptions) {
 		s.addQueue("unrelated", client.Match("type=x"))
@@ -64,6 +65,7 @@ func TestARedriveArrivesAlthoughTheFilterChangesMeanwhile(t *testing.T) {
 	})
 }
 
+// Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestALetterStaysIfItsQueueIsRemovedMeanwhile(t *testing.T) {
 	forEachRedrive(t, []client.RedriveOptions{{}}, func(s flowSite, o client.RedriveOptions) {
 		s.addQueue("other", client.Match("type=x"))

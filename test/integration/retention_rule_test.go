@@ -134,6 +134,7 @@ func (s *site) requireToldOfGaps(options ...client.ReadOption) {
 	}
 }
 
+// Guarantee: retention keeps only what is needed, and tells readers what it removed.
 func TestReadersAreToldOfTheGapsAroundOldJobs(t *testing.T) {
 	withThinnedTopic(t, 1, func(s *site) {
 		require.Equal(s, []string{"0", "1", "2", "5", "6", "new"}, s.storedValues())
@@ -153,6 +154,7 @@ func TestReadersAreToldOfTheGapsAroundOldJobs(t *testing.T) {
 	})
 }
 
+// Guarantee: retention keeps only what is needed, and tells readers what it removed.
 func TestEveryReplicaTellsOfTheGapsAroundOldJobs(t *testing.T) {
 	withThinnedTopic(t, 3, func(s *site) {
 		for _, n := range s.Nodes {
@@ -204,6 +206,7 @@ func TestAQueueWithoutRetainReportsWhatAThinningTakes(t *testing.T) {
 	})
 }
 
+// Guarantee: retention keeps only what is needed, and tells readers what it removed.
 func TestAnOpenBatchKeepsOnlyItsOwnJobs(t *testing.T) {
 	onFlowSite(t, 1, client.Retain(), func(s flowSite) {
 		s.enqueue("a", step("first"))
@@ -229,6 +232,7 @@ func TestAnOpenBatchKeepsOnlyItsOwnJobs(t *testing.T) {
 	})
 }
 
+// Guarantee: retention keeps only what is needed, and tells readers what it removed.
 func TestFinishingABacklogFreesFullDisksWithinAMinute(t *testing.T) {
 	const messages, size = 100, 30_000
 	for name, unfinished := range map[string]uint64{"all jobs": 0, "all but the first": 1, "half of them": messages / 2} {

@@ -221,6 +221,7 @@ func onSmallDisks(t *testing.T, topic []client.TopicOption, test func(s *site, f
 	})
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestEachRemedyFreesThreeFullDisksOfWhatWasAskedFor(t *testing.T) {
 	const messages, size = 200, 30_000
 	remedies := map[string]func(s *site){

@@ -66,6 +66,7 @@ func (s *site) restartAll() {
 	}
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestAClusterWithoutAFreeByteRestartsAndFreesSpace(t *testing.T) {
 	for name, free := range map[string]func(s *site) error{
 		"trim": func(s *site) error {
@@ -151,6 +152,7 @@ func strand(t *testing.T, topic []client.TopicOption, free uint64, test func(s *
 	})
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestMessagesThatFullFollowersRefuseBlockNeitherReadsNorTrims(t *testing.T) {
 	for name, c := range map[string]struct {
 		free    uint64
@@ -235,6 +237,7 @@ func TestALowerSizeLimitFreesSpaceOnOneFullFollower(t *testing.T) {
 	})
 }
 
+// Guarantee: space can be freed on a full disk.
 func TestALowerAgeLimitFreesFullDisksAfterAFailover(t *testing.T) {
 	onCluster(t, nil, func(s *site) {
 		s.send(client.Message{Value: large("old")})

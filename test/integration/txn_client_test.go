@@ -93,6 +93,7 @@ func TestRefusedTransactionStoresNothing(t *testing.T) {
 	})
 }
 
+// Guarantee: a repeated or fenced transaction has no effect.
 func TestLostResponseIsRecognizedAlsoAfterARestart(t *testing.T) {
 	withInputs(t, 1, func(t *testing.T, b *brokertest.Broker, c *client.Client, p *client.Producer) {
 		require.NoError(t, p.SendAtomic(t.Context(), to("b", "0")))
@@ -144,6 +145,7 @@ func (c *tapped) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Guarantee: every request needs its rights.
 func TestReadersOfTheSourceDoNotGetItsRecord(t *testing.T) {
 	withInputs(t, 1, func(t *testing.T, b *brokertest.Broker, _ *client.Client, p *client.Producer) {
 		require.NoError(t, p.SendAtomic(t.Context(), to("in", "public"), to("b", "secret")))
@@ -179,6 +181,7 @@ func TestAcksOfATransactionTakeEffectTogether(t *testing.T) {
 	})
 }
 
+// Guarantee: a repeated or fenced transaction has no effect.
 func TestOneLostLeaseRefusesTheTransaction(t *testing.T) {
 	withInputs(t, 1, func(t *testing.T, _ *brokertest.Broker, c *client.Client, p *client.Producer) {
 		next := puller(t, inputQueue(t, c, client.Prefetch(10), client.AutoExtend(0)).Deliveries(t.Context()))
@@ -215,6 +218,7 @@ func TestFailedCommitAndSendReturnsItsRecords(t *testing.T) {
 	})
 }
 
+// Guarantee: a repeated or fenced transaction has no effect.
 func TestFormerOwnerCannotCommitAndSend(t *testing.T) {
 	withInputs(t, 1, func(t *testing.T, b *brokertest.Broker, c *client.Client, p *client.Producer) {
 		batch := puller(t, group(t, c).Batches(t.Context()))()

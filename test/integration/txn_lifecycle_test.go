@@ -77,6 +77,7 @@ func (w *pendingWorld) start(t *testing.T) uint64 {
 	return info.Partitions[0].Start
 }
 
+// Guarantee: a committed transaction is completed.
 func TestPendingTransactionOutlivesItsRecord(t *testing.T) {
 	for name, c := range map[string]struct {
 		options []client.TopicOption
@@ -151,6 +152,7 @@ func TestStuckTargetIsReportedAndDelaysNoOther(t *testing.T) {
 	})
 }
 
+// Guarantee: a committed transaction is completed.
 func TestLimitsOfATargetDoNotApplyAfterTheDecision(t *testing.T) {
 	withPending(t, func(t *testing.T, w *pendingWorld) {
 		_, err := w.c.EnsureTopic(t.Context(), "b", client.TopicRequireSubscription(true), client.TopicMaxBacklog(1), client.TopicCompress(true))
@@ -160,6 +162,7 @@ func TestLimitsOfATargetDoNotApplyAfterTheDecision(t *testing.T) {
 	})
 }
 
+// Guarantee: a committed transaction is completed.
 func TestSourceIsNotDeletedBeforeItsSharesArrive(t *testing.T) {
 	withPending(t, func(t *testing.T, w *pendingWorld) {
 		require.ErrorContains(t, w.c.DeleteTopic(t.Context(), "in"), "have not reached b/0")
@@ -201,6 +204,7 @@ func TestProducerFollowsRecreatedTopics(t *testing.T) {
 	})
 }
 
+// Guarantee: a transaction takes effect whole or not at all.
 func TestClusterWithATargetThatHasNoLeader(t *testing.T) {
 	for _, end := range []string{"the target returns", "the target is deleted"} {
 		t.Run(end, func(t *testing.T) {

@@ -40,6 +40,7 @@ func (s neglectedSite) passMonth() {
 	testenv.Sleep(2 * round)
 }
 
+// Guarantee: age alone removes no unfinished job or dead letter.
 func TestUnfinishedJobsStayUntilTheyAreFinished(t *testing.T) {
 	onNeglectedSite(t, nil, func(s neglectedSite) {
 		q := s.queue()
@@ -55,6 +56,7 @@ func TestUnfinishedJobsStayUntilTheyAreFinished(t *testing.T) {
 	})
 }
 
+// Guarantee: age alone removes no unfinished job or dead letter.
 func TestDeadLettersStayUntilTheyAreDropped(t *testing.T) {
 	onNeglectedSite(t, nil, func(s neglectedSite) {
 		q := s.queue()

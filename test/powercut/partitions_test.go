@@ -83,6 +83,7 @@ func (d *slowDisk) wait(op vfs.Op) {
 	}
 }
 
+// Guarantee: a power loss takes no acknowledged message.
 func TestPowerCutKeepsAcknowledgedMessagesOfManyPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 150

@@ -4,6 +4,10 @@
 //	ACCESS ──▶ Table ◀── atomic ── every request
 //	   ▲         │
 //	   └─ Change ┘   one at a time: made, written, synced, then published
+//
+// A cluster stores console logins in its metadata. With a signed cookie, anyone who read the key in a backup could log
+// in as any user. Failed logins are limited by address and not by user, because anyone could otherwise delay a user
+// everywhere.
 package guard
 
 import (

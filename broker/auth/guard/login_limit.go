@@ -19,7 +19,7 @@ import (
 //
 // An address has a few slots in which its passwords are checked. A right password frees its slot at once, and a wrong
 // one keeps it for a penalty. The wait comes before the check, so a guesser gains nothing by opening more connections
-// or by hanging up early. docs/design/operation.md gives the reasons.
+// or by hanging up early.
 
 const (
 	// LoginSlots is the number of checks that an address may run at a time.

@@ -146,6 +146,7 @@ func damageOf(t *testing.T, store Store) error {
 	return errors.Join(damage...)
 }
 
+// Guarantee: a backup holds one consistent point in time.
 func TestFailuresAndKillsLeaveEveryPointWhole(t *testing.T) {
 	rng, store := rand.New(rand.NewPCG(1, 2)), newMemory()
 	store.fault = func() (bool, error) {
@@ -242,6 +243,7 @@ func TestInvalidRecordsAreRefused(t *testing.T) {
 	require.ErrorIs(t, err, sealed.ErrNewer)
 }
 
+// Guarantee: interruptions and pruning leave backups usable.
 func TestPruningKeepsWhatIsNeededOrForeign(t *testing.T) {
 	store := Directory(t.TempDir())
 	fill(t, store)
@@ -269,6 +271,7 @@ func TestPruningKeepsWhatIsNeededOrForeign(t *testing.T) {
 	}
 }
 
+// Guarantee: interruptions and pruning leave backups usable.
 func TestInterruptedPruningIsNoDamage(t *testing.T) {
 	store := newMemory()
 	fill(t, store)

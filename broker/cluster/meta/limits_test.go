@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestANodeIsRemovedAtTheLimitOfNodes(t *testing.T) {
 	s := clusterOf(t, 1, make([]string, MaxNodes)...)
 	join := Command{AddNode: &AddNode{Node: Node{ID: MaxNodes + 1}}}
@@ -20,6 +21,7 @@ func TestANodeIsRemovedAtTheLimitOfNodes(t *testing.T) {
 	require.NoError(t, apply(t, s, join))
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAQueueOfAClusterIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 	s := threeNodes()
 	require.NoError(t, apply(t, s, create(s, "a", 1, 1)))

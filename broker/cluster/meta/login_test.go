@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestLoginsAreBoundedAndSurviveASnapshot(t *testing.T) {
 	s := New(Genesis{Nodes: []Node{{ID: 1}}})
 	for i := range MaxLogins - 1 {

@@ -9,4 +9,15 @@
 //
 // Frames have the 29-byte header of the client protocol. The handshake and calls are REQUEST and RESPONSE frames,
 // and one-way messages have the class PEER, with the opcode in bytes 1 and 2.
+//
+// Raft tolerates a cut link, but coordinators, transactions and forwarded requests call a leader directly, and would
+// wait for as long as the cut lasts. Hence the route through a third node.
+//
+// A node whose answers have been late gets more time before it counts as down, because that verdict wakes all its
+// groups and adds to its load. Nodes store each other's IP addresses, because DNS in Kubernetes keeps old answers for
+// 30 s.
+//
+// With TLS, a node's certificate must have one of cluster.tls_names, because its authority may issue others too. The
+// cluster's secret is no substitute: its proof is not bound to the TLS session, so the holder of a certificate could
+// relay it.
 package peer

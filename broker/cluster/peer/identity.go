@@ -16,7 +16,6 @@ import (
 
 // A copy of a data directory has the original's node id, so a link admits one process of a node at a time. Another
 // process takes its place only if no third one answers at the node's known addresses and its connections are quiet.
-// See docs/design/cluster.md#old-copies-of-a-node.
 
 const (
 	searchTimeout = 2 * time.Second // for an answer at a node's known addresses; less than handshakeTimeout

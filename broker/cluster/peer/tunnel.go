@@ -16,7 +16,7 @@ import (
 
 // In a tunnel, a third node copies bytes between two members that cannot reach each other. They run TLS and the
 // handshake through it, as on a direct connection. route.go decides when to use one. Logs and metrics call the third
-// node a relay. See docs/design/cluster.md#a-cut-link.
+// node a relay.
 
 const (
 	maxTunnels   = 4096     // connections that one node tunnels at a time

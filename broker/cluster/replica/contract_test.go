@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 )
 
-// These tests cover the departures from Raft's contract that docs/contributing/replication.md lists, and the order of
+// These tests cover the departures from Raft's contract that the package comment lists, and the order of
 // the messages in a Ready, which the contract leaves open.
 
 func progressOf(leader *Group, id uint64) tracker.Progress { return leader.raft.Status().Progress[id] }

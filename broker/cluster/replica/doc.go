@@ -25,6 +25,24 @@
 //  7. The index of a CONF record is durable before the record is written, so a restart finds it. A CONF record proves
 //     that the one before it is committed.
 //  8. A replica that has lost acknowledged frames stops voting.
+//
+// # Departures from Raft's contract
+//
+// Each of these has a test in contract_test.go. Check them when you upgrade the library.
+//
+// Storage.Entries returns nothing for a follower that waits for its share of the copy rate. Raft then sends an empty
+// append, and keeps the follower's position. Entries that are not committed are always returned.
+//
+// MsgStorageAppendResp is stepped after the write and before the flush. That only makes Raft drop its copy of the
+// entries; acknowledgements and votes still wait for the flush.
+//
+// A snapshot carries the latest committed membership, and not that of its index, because Raft refuses one that does not
+// list its receiver. The receiver ignores the older membership records that follow the snapshot.
+//
+// # Catching up
+//
+// A snapshot has only the newest checkpoint and the compacted segments. All other segments arrive as ordinary appends.
+// The receiver owns the copy rate, because a limit at each sender would grow with the number of nodes.
 package replica
 
 // rule names a safety rule that the simulator can switch off, to show that it detects the consequences.

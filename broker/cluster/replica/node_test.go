@@ -345,6 +345,7 @@ func TestTransferCommitsWhatWasAccepted(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestThrottlesBeyondTheUncommittedLimit(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *testCluster) {
 		w := c.node(1).writer(0).(*writer)

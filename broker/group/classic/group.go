@@ -1,5 +1,5 @@
 // Package classic is the state machine of Kafka's classic group protocol, in which the coordinator gathers the members
-// and one of them, the leader, computes the assignment (docs/design/gateway.md#classic-groups).
+// and one of them, the leader, computes the assignment.
 // It has no clock, lock or I/O.
 //
 //	        join               all have joined, or time is up              the leader's Sync
@@ -8,6 +8,10 @@
 //	                   └───────── a member comes, goes or changes ─┴─────────────────────────────┘
 //
 // Nothing is pushed. A request that must wait is answered with kafkawire.Pending and asked again.
+//
+// The broker coordinates such a group because gateways need not agree on which of them are up. Only the generation and
+// the members are stored, which costs one rebalance after a failover, and keeps large subscriptions out of the
+// metadata. Commits pass through the coordinator, because a check in the gateway would race with a rebalance.
 package classic
 
 import (

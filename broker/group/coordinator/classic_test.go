@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestMemoryOfAllClassicGroupsIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, err := broker.Open(broker.Options{FS: vfs.NewMem(), Now: func() int64 { return time.Now().UnixNano() }})

@@ -9,8 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
-// A member of Kafka's consumer protocol is a native member whose details the machine keeps
-// (docs/design/gateway.md#the-consumer-protocol).
+// A member of Kafka's consumer protocol is a native member whose details the machine keeps.
 
 // consumerDetails returns the details of such a member, and the zero value for any other.
 func consumerDetails(m group.MemberView) kafkawire.GroupDetails {

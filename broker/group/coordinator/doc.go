@@ -9,4 +9,7 @@
 //
 // In a cluster the metadata leader runs all coordinators and calls the partitions' leaders, never under a coordinator's
 // lock. Owner epochs fence the records of a former metadata leader.
+//
+// A new metadata leader rebuilds a group when its first member joins. A scan at takeover would run while the failed
+// node's partitions have no leader either.
 package coordinator

@@ -26,6 +26,7 @@ func addGroups(t *testing.T, p *broker.Partition, from, to int) {
 	}
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAFullPartitionRefusesNewGroups(t *testing.T) {
 	var c clock
 	b := groupBroker(t, vfs.NewMem(), &c, 1)

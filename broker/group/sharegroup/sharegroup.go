@@ -1,6 +1,8 @@
 // Package sharegroup is the coordinator's part of Kafka's share groups: their members, their configs and the reset of
-// their offsets. A share group's messages belong to a queue of its name on each topic
-// (docs/design/gateway.md#share-groups).
+// their offsets. A share group's messages belong to a queue of its name on each topic.
+//
+// Configs are labels in a topic of their own, because they arrive before any of the group's topics is known. A config
+// reaches a queue only when either is created or changed, so that it does not undo an operator's change of the queue.
 package sharegroup
 
 import (

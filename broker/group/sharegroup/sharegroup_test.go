@@ -100,6 +100,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 	require.Equal(t, kafkawire.ConsumerGroup, r.Outcome)
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestMembersAreBounded(t *testing.T) {
 	l := members{groups: map[string]*group{}}
 	joins := func(now int64, user, name string, id int, topic string) bool {
@@ -119,6 +120,7 @@ func TestMembersAreBounded(t *testing.T) {
 	require.Len(t, l.groups, 1)
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestOneUserCannotFillTheTableOfConfigs(t *testing.T) {
 	s := open(t, vfs.NewMem())
 	defer s.broker.Close()

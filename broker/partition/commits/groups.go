@@ -3,6 +3,10 @@
 //
 // Commits are batched: while one OFFSET record is in flight, Commits keeps only the last position of each group, and
 // appends them as one record when the first is committed.
+//
+// A deleted group leaves its epoch in the partition. If epochs restarted at 1, a suspended former member could commit
+// for a new group of the same name. Groups expire as a whole, because expiry by partition would remove a running
+// consumer's position in a quiet one.
 package commits
 
 import (

@@ -22,6 +22,7 @@ func TestCommitMetadataKeepsItsStoredForm(t *testing.T) {
 	require.Error(t, c.RestoreMetadata(stored[:len(stored)-1]))
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestCommitMetadataIsBounded(t *testing.T) {
 	var table metadataTable
 	text := strings.Repeat("x", kafkawire.MaxMetadata)

@@ -1,10 +1,14 @@
-// Package cron stores and publishes recurring schedules. Package cron has their rules.
+// Package cron stores and publishes recurring schedules. Package cronstate has their rules.
 //
 // Partition 0 stores a topic's schedules. When an occurrence is due, it commits a CRON_FIRE record with the partition
 // that receives the message and a ticket that rises within the topic. It then sends the message, with the ticket in
 // its prelude, until that partition confirms the commit. Every partition remembers the highest ticket in its log and
 // drops lower ones, so a repeat after a crash, a failover or a timeout appends nothing. The owner of a schedule
 // is charged before the CRON_FIRE record, so an owner who is refused delays no other schedule.
+//
+// One partition stores all schedules so that a name is unique and an update is atomic. The owner is the user who last
+// changed the schedule, because any writer could otherwise publish on the creator's quota. Intervals are aligned to
+// 1970, so a schedule that every deployment creates anew is not postponed for ever.
 package cron
 
 import (

@@ -38,6 +38,7 @@ func TestTheDiagnosisDoesNotReadEveryDelay(t *testing.T) {
 	require.Less(t, early, 3*time.Hour)
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestDelaysThatFireOrAreCancelledFreeTheLimit(t *testing.T) {
 	memory := budget.New(budget.Unlimited).Open(1, "t")
 	var d Queue

@@ -1,6 +1,16 @@
 // Package flows lets a job end with a large result, successors or a batch. It checks and places the steps, stores
-// callbacks, cancels flows and returns redriven steps to them. Package flow describes the records, and package batches has
+// callbacks, cancels flows and returns redriven steps to them. Package flow describes the records, and package flowstate has
 // the state machine of open batches.
+//
+// The leader places the steps, because only it knows whether a job belongs to a batch. It accepts a part whose key
+// belongs to another partition, since a refusal would fail in production a flow that passes its tests on one partition.
+//
+// A step inherits its job's key, or a tenant could escape its limit by returning steps. The parts of a batch in an
+// ordered queue do not, because they would run one at a time. With key_rate they do, since exceeding a provider's limit
+// is the greater harm.
+//
+// No table of open flows is stored, because it would take memory for each. Statuses and retention follow a flow through
+// the log.
 package flows
 
 import (

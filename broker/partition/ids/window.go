@@ -1,4 +1,11 @@
 // Package ids removes the repeats of messages that have IDs. A Window is part of a partition's locked state.
+//
+// Only frames with the producer ID 0 and the epoch 65535 have their IDs checked. Dead letters, redrives and replays
+// copy headers into other frames, so they are never taken for repeats.
+//
+// The table holds 96 bits of an ID's hash, and 32 bits of the hash of the key, value and headers. Tracing headers are
+// left out, because they differ between attempts. Every other header counts, since a false conflict is reported,
+// whereas a false duplicate is a silent loss.
 package ids
 
 import (

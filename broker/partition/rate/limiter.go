@@ -1,4 +1,8 @@
 // Package rate limits how fast a queue leases. A Limiter is part of a partition's locked state.
+//
+// Partition 0 holds one token bucket for the whole queue, and the others draw from it. Equal shares would waste those
+// of empty partitions, and tokens that rest in many partitions would add up to a burst. The bucket is not logged: a new
+// leader starts with an empty one, which is safe whatever its predecessor did.
 package rate
 
 import (

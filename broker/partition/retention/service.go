@@ -9,6 +9,15 @@
 // A pin is the first index of the log that must stay. Thinning rewrites the segments that are past retention with only
 // the messages that such a subscription needs, so that one slow job does not keep a whole segment. Pruning removes the
 // oldest records of readers, such as leases, acks and commits.
+//
+// Delayed messages are copied forward only when at most half of a range's bytes are waiting. Otherwise a log with more
+// waiting bytes than its limit would be copied for ever.
+//
+// A thinning moves the start of the partition for readers. An offset cannot show whether its reader began before or
+// after a gap appeared, so an error at every gap would stop new readers too.
+//
+// The records of readers are pruned, and do not count toward retention_bytes. If they counted, a reader could remove
+// the messages of others, and refusing them would stop the acks that drain a queue.
 package retention
 
 import (

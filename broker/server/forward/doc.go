@@ -13,4 +13,6 @@
 //
 // When a link with open handles breaks or stalls, the outcome of its unanswered runs is unknown. The Session then closes the
 // client's connection, which clients treat like a restart of the broker.
+//
+// Clients do not share links, because one slow reader would then stall the others.
 package forward

@@ -44,7 +44,7 @@ func (c *call) replicaDescriber() func(*broker.Topic) adminwire.TopicReplicas {
 	}
 	return func(t *broker.Topic) adminwire.TopicReplicas {
 		partitions := count(t)
-		for i := range partitions { // a replica for which there is no node is missing (docs/design/gateway.md#replicas-and-lists)
+		for i := range partitions { // a replica for which there is no node is missing
 			partitions[i].Replicas = max(partitions[i].Replicas, uint8(t.Settings().Replicas))
 		}
 		return adminwire.TopicReplicas{Name: t.Name(), ID: t.ID(), Partitions: partitions}

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
-// In a classic group a member computes the assignment (docs/design/gateway.md#classic-groups).
+// In a classic group a member computes the assignment.
 // The broker coordinates it, and the gateway only translates, so each request of a member may go through any gateway.
 
 // isClassicGroup reports whether a native member was refused because its group is a classic one.

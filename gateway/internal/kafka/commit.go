@@ -142,7 +142,7 @@ const impossibleEpoch = math.MaxUint32
 //
 // Kafka lets a member of the current generation commit any partition, and clients rely on that for a message that they
 // finish after a rebalance. Refusing such a commit ends a kafka-go reader, and storing it could move the new owner's
-// offset back or past its work. So it is acknowledged and dropped (docs/design/gateway.md#assignors).
+// offset back or past its work. So it is acknowledged and dropped.
 func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, all positions) {
 	m, err := c.memberOf(ctx, q.Group, q.MemberID, q.InstanceID, q.Generation)
 	if err != nil {

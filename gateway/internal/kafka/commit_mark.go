@@ -14,7 +14,7 @@ import (
 
 // Kafka stores any number as a group's offset, but the broker stores none that is negative or beyond the end of the
 // partition. Such a commit leaves the native offset where it is, and puts a mark before its metadata, from which
-// OffsetFetch restores what the client committed (docs/design/gateway.md#offsets-without-a-native-form).
+// OffsetFetch restores what the client committed.
 
 // noOffsetMark is the mark of a negative offset, which Kafka clients read as "no offset".
 const noOffsetMark = "\xffkafka-no-offset\xff"

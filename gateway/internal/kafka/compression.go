@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
-// This file decides how converted batches are stored (docs/design/gateway.md#converted-batches).
+// This file decides how converted batches are stored.
 
 const compressionType = "compression.type"
 

@@ -24,8 +24,7 @@ const (
 	describedSize = 8 << 10  // bytes of memory for the configs of one topic in a response
 	maxDescribed  = 32 << 20 // bytes of a response to DescribeConfigs, which can name one topic with long labels many times
 
-	// labelPrefix and a config's name are the topic's label with the text that was set
-	// (docs/design/gateway.md#topic-configs).
+	// labelPrefix and a config's name are the topic's label with the text that was set.
 	labelPrefix = "kafka."
 )
 

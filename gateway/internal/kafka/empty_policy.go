@@ -7,8 +7,7 @@ import (
 )
 
 // An empty cleanup.policy keeps every message, whatever the retention configs say. The broker has no such policy, so the
-// topic gets the settings of keepForever, and only its labels have the retention configs
-// (docs/design/gateway.md#topic-configs).
+// topic gets the settings of keepForever, and only its labels have the retention configs.
 
 const (
 	emptyPolicy = 0 // as a value of protocol.SettingCleanup

@@ -20,7 +20,7 @@ import (
 )
 
 // In Kafka's consumer protocol (KIP-848), heartbeats carry the subscription and the assignment. Its members are native
-// members, like those with a standard assignor (docs/design/gateway.md#the-consumer-protocol).
+// members, like those with a standard assignor.
 
 const (
 	consumerSession = 45 * time.Second // librdkafka assumes this value

@@ -11,8 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// The broker hides open and aborted transactions itself, so a Fetch response never lists aborted ones
-// (docs/design/gateway.md#transactions).
+// The broker hides open and aborted transactions itself, so a Fetch response never lists aborted ones.
 
 // isolation is the isolation level of a Fetch or ListOffsets.
 type isolation int8

@@ -108,6 +108,7 @@ func TestLimitsAnswerARepeatedGroupOnce(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestLimitsTakeMemoryBackFromSlowSenders(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

@@ -110,9 +110,9 @@ type subscription struct {
 	matched  time.Time // when the pattern was last matched
 }
 
-// kafkaMember represents a Kafka consumer in a native group, in which the broker assigns the partitions
-// (docs/design/gateway.md#consumer-groups). The coordinator pushes changes, while a Kafka client only polls. So the
-// member receives the pushes on the client's behalf, and outlives the client's connections until its session ends.
+// kafkaMember represents a Kafka consumer in a native group, in which the broker assigns the partitions. The
+// coordinator pushes changes, while a Kafka client only polls. So the member receives the pushes on the client's
+// behalf, and outlives the client's connections until its session ends.
 type kafkaMember struct {
 	// immutable
 	server   *Server

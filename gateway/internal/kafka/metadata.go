@@ -143,9 +143,8 @@ func metadataErrorCode(err error) int16 {
 const firstUnlisted = 1001
 
 // describe builds a partition's entry in a Metadata response. Clients must connect only to gateways, so the leader and
-// the replicas are given as IDs of gateways, not of the nodes that store the partition
-// (docs/design/gateway.md#replicas-and-lists). The numbers of replicas, in-sync replicas and offline ones are true,
-// with made-up IDs if there are too few gateways.
+// the replicas are given as IDs of gateways, not of the nodes that store the partition. The numbers of replicas,
+// in-sync replicas and offline ones are true, with made-up IDs if there are too few gateways.
 //
 // The leader is the gateway in the process of the real leader if there is one, and otherwise chosen by a hash. It comes
 // first in the list, where tools expect the preferred leader.

@@ -32,6 +32,7 @@ func TestOneHostLeavesConnectionsToTheOthers(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestOffsetsAreCommittedAtTheLimitOfConnections(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

@@ -10,8 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-// This file sends clients to the gateway in the process of a partition's leader
-// (docs/design/gateway.md#a-gateway-in-each-node).
+// This file sends clients to the gateway in the process of a partition's leader.
 
 // redirectInterval is the time between two checks of where a connection's partition is led.
 const redirectInterval = 5 * time.Second

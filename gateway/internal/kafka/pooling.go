@@ -13,7 +13,7 @@ import (
 )
 
 // Producers that send small requests to a standalone broker share a connection to it, so that one system call carries the
-// batches or acknowledgements of many (docs/design/gateway.md#shared-producer-connections).
+// batches or acknowledgements of many.
 const (
 	minPooled = 4  // producers for which a pool connects
 	maxPooled = 64 // producers of a pool

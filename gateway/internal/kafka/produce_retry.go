@@ -255,8 +255,8 @@ func (b *batch) handleAck() (again bool) {
 //	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) handleOutOfSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
-	// The partition has forgotten a producer whose batches this gateway has acknowledged
-	// (docs/design/gateway.md#lost-state), or it was restored from a backup that has only the earlier ones.
+	// The partition has forgotten a producer whose batches this gateway has acknowledged,
+	// or it was restored from a backup that has only the earlier ones.
 	restored := b.topicID != b.writer.storedIn && int32(b.writer.next-expected) > 0
 	resumes := b.Flags&protocol.RunResume != 0
 	forgotten := (expected == 0 || restored) && b.numbering == byClient && b.from == b.writer.stored && !b.duplicate && !resumes

@@ -16,7 +16,7 @@ import (
 )
 
 // This file keeps a client connected when its node of a cluster stops. The client's next request opens a connection to
-// another node (docs/design/gateway.md#failures-of-a-gateway).
+// another node.
 
 var errCannotReconnect = errors.New("the client's node has stopped, and its login cannot be repeated at another")
 

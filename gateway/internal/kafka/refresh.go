@@ -20,8 +20,8 @@ import (
 const offsetsPause = 10 * time.Second
 
 // refreshCursors compares the cursors of a Fetch with their partitions, so that the response reflects every change that
-// was acknowledged before the request (docs/design/gateway.md#fetching). It stops a cursor that it cannot confirm. The
-// new subscription then reads the messages again, or reports the error.
+// was acknowledged before the request. It stops a cursor that it cannot confirm. The new subscription then reads the
+// messages again, or reports the error.
 func (c *conn) refreshCursors(ctx context.Context, cursors []*cursor) {
 	ctx, cancel := context.WithTimeout(ctx, subscribeTimeout)
 	defer cancel()

@@ -74,6 +74,7 @@ func TestShareResponseWithRecordsNearTheLimitIsNotFilledUp(t *testing.T) {
 	})
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareBadRecordTakesNoOtherWithIt(t *testing.T) {
 	closeSession := func(_ *env, k *taker) {
 		k.epoch = closingEpoch

@@ -123,6 +123,7 @@ func (k *taker) settle(acks ...ackBatch) error {
 	return kerr.ErrorForCode(r.Topics[0].Partitions[0].ErrorCode)
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareOutcomesAndDeadLetters(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t).withJobs(4, client.MaxAttempts(3))
@@ -158,6 +159,7 @@ func TestShareLocksExpireUnlessRenewed(t *testing.T) {
 	})
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareRecordsReturnWhenTheirSessionEnds(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t).withJobs(3, client.MaxAttempts(9))
@@ -189,6 +191,7 @@ func TestShareRecordsReturnWhenTheirSessionEnds(t *testing.T) {
 	})
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareLastDeliveryAfterACrashComesAlone(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t).withJobs(2, client.MaxAttempts(2))
@@ -389,6 +392,7 @@ func TestShareMembersThatDoNotFetchDelayNoOther(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestShareSessionsStayWithinTheBudget(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const limit = 64 << 10
@@ -423,6 +427,7 @@ func TestShareRecordsThatDoNotFitCountNoDelivery(t *testing.T) {
 	}
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareLocksSurviveTheirLeader(t *testing.T) {
 	for _, fault := range []string{"transfer", "kill", "freeze"} {
 		t.Run(fault, func(t *testing.T) {

@@ -37,7 +37,7 @@ const (
 )
 
 // shareSession is a member of a share group on one connection. It is a pool consumer of the group's queue in each of
-// its partitions, on the client's own connections to the broker (docs/design/gateway.md#share-sessions).
+// its partitions, on the client's own connections to the broker.
 type shareSession struct {
 	conn          *conn
 	group, member string

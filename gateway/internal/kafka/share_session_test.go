@@ -111,6 +111,7 @@ func TestShareFetchReusesTheMemoryOfItsAcknowledgements(t *testing.T) {
 	})
 }
 
+// Guarantee: a share group delivers each record until it is accepted or becomes a dead letter.
 func TestShareMemberCannotAcknowledgeAfterItsLockExpired(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t).withJobs(2)

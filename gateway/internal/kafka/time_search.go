@@ -18,7 +18,7 @@ type logName struct {
 }
 
 // timeSearch is a search for the first record whose timestamp is at least millis. The broker indexes only the time of the
-// append, so the gateway reads the timestamps (docs/design/gateway.md#searching-by-time).
+// append, so the gateway reads the timestamps.
 type timeSearch struct {
 	logName
 	millis int64

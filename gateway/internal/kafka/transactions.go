@@ -19,7 +19,7 @@ import (
 
 // This file translates the requests that a producer sends to its transaction coordinator. The broker has all state, so any
 // gateway serves any of them. The gateway repeats none: a repeat could arrive after the client has begun its next
-// transaction (docs/design/gateway.md#transactions).
+// transaction.
 
 const (
 	// The level of the feature at which each transaction has its own epoch, and partitions are added implicitly (KIP-890).

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/kafkabatch"
 )
 
-// This file sends the batches of producers unchanged (docs/design/gateway.md#unchanged-batches).
+// This file sends the batches of producers unchanged.
 
 const (
 	// Smaller batches are converted. That costs little, and Kafka's header would take much of their space.

@@ -184,6 +184,7 @@ func TestMoveTaskParametersAndHistory(t *testing.T) {
 	})
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestMoveTaskIsCancelledAtTheLimitOfTasks(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
 		_, q := e.withDeadLetters()

@@ -216,7 +216,7 @@ func (x *exchange) traceID() string {
 // send stores the valid entries, and returns the outcome of each. It sends one run for the immediate and one for the
 // delayed messages of each partition. After a failure it drops the cached queue, which may be out of date.
 func (x *exchange) send(q *queue, entries []sendEntry) ([]outgoing, error) {
-	if q.fifo() && q.topic.Partitions > 1 { // see docs/design/gateway.md#fifo-queues
+	if q.fifo() && q.topic.Partitions > 1 { // order and message IDs hold only within one partition
 		return nil, unsupportedOperation.errorf("The topic %s has %d partitions, and a FIFO queue keeps order only with one. Receive its remaining messages, then delete the queue and create it again.",
 			q.name, q.topic.Partitions)
 	}

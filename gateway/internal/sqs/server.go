@@ -1,7 +1,3 @@
-// Package sqs serves the API of Amazon SQS, in its JSON and its query protocol. A queue is a topic with the
-// subscription "sqs". The package stores nothing, so any gateway can answer any request.
-//
-//	request ─▶ origin ─▶ access key ─▶ body ─▶ signature ─▶ encoding ─▶ action ─▶ the key's session ─▶ broker
 package sqs
 
 import (

@@ -36,8 +36,8 @@ func (x *exchange) readVerified() ([]byte, error) {
 }
 
 // authenticate verifies the request's signature. Wrong signatures are guesses of the secret, so the check waits under
-// the limit on failed logins of the client's address (docs/design/gateway.md#logins). A connection whose last signature
-// with this key was right skips that wait, so that a working client is not slowed by others at its address.
+// the limit on failed logins of the client's address. A connection whose last signature with this key was right skips
+// that wait, so that a working client is not slowed by others at its address.
 func (x *exchange) authenticate(body []byte) (err error) {
 	verify := func() (failed bool) {
 		err = x.signature.verify(x.r, body, x.key)

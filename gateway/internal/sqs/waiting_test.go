@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestDeletesPassWhileWaitingReceivesFillTheLimits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

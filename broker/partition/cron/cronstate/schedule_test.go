@@ -22,6 +22,7 @@ func at(t *testing.T, text string) int64 {
 	return when.UnixNano()
 }
 
+// Guarantee: a schedule publishes each occurrence once, with the rights and quota of its owner.
 func TestUpcomingTimes(t *testing.T) {
 	const berlin, newYork = "Europe/Berlin", "America/New_York"
 	for _, c := range []struct{ about, expression, zone, after, want string }{

@@ -387,6 +387,7 @@ func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
 	require.Equal(t, spec, described)
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestAScheduleIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
 	r := newRig(t)
 	r.put(cronwire.Spec{Name: "old", Expression: "@daily"})

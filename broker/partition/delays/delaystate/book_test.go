@@ -101,6 +101,7 @@ func TestTicketsOfOneTimeAreTakenInTheOrderOfTheirIndexes(t *testing.T) {
 	require.Equal(t, slices.Concat(want, want), got, "the second hundred is the first, returned")
 }
 
+// Guarantee: a delayed message is published once and never early, unless it is cancelled.
 func TestCancelIsTrueExactlyWhenTheTicketNeverFires(t *testing.T) {
 	b := bookOf(6)
 	require.True(t, b.Cancel(1))

@@ -188,6 +188,7 @@ func TestAForgottenProducerRemembersNothing(t *testing.T) {
 	require.Equal(t, []seqRange{{base: 2, first: 1, count: 1}}, known.kept[:known.ranges], "as a replay of the log would have it")
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestProducersThatAreIdleOrTooManyAreForgotten(t *testing.T) {
 	o := owner{Table: Table{Limit: 3}}
 	for id := uint64(1); id <= 4; id++ {

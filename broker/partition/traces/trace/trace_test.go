@@ -80,6 +80,7 @@ func (w *written) feed(f *Finder) *Finder {
 	return f
 }
 
+// Guarantee: a trace shows what happened to a message.
 func TestTheWholeLifeOfAMessageIsTold(t *testing.T) {
 	w := &written{t: t}
 	w.batch(protocol.Prelude{}, message{value: "another"})
@@ -124,6 +125,7 @@ func TestTheWholeLifeOfAMessageIsTold(t *testing.T) {
 	require.False(t, more)
 }
 
+// Guarantee: a trace shows what happened to a message.
 func TestAScheduledMessageIsToldFromItsTicketOn(t *testing.T) {
 	w := &written{t: t}
 	inner := batch(t, protocol.Prelude{Flags: protocol.FlagDeliverAt | protocol.FlagExpireAt, DeliverAt: 50 * second, ExpireAt: 900 * second},

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
 	const limit = 100 << 10
 	log := &partlog.Log{Scope: env.Scope{Memory: budget.New(limit).Open(1, "t")}}

@@ -1,5 +1,5 @@
 // Package txnid makes a partition of txn.Topic the coordinator of its transactional IDs. It logs each change as a
-// TXN record, whose outputs are the markers for the transaction's partitions. Package txncoord has the rules.
+// TXN record, whose outputs are the markers for the transaction's partitions. Package txnidstate has the rules.
 package txnid
 
 import (

@@ -2,6 +2,10 @@
 //
 // A producer's transaction lies in the log between two markers. Whatever hands messages to a client stops at Stable and
 // skips the aborted offsets; lag, commits, trims and the search for dead letters use the visible end.
+//
+// A partition accepts transactional messages only between the markers, so a late request cannot leave a transaction
+// hanging. Stable is the offset of a transaction's first message and not of its first marker, so one that only holds a
+// group's offset delays no reader. Delays and message IDs are refused, because an abort would have to undo their state.
 package txnindex
 
 import (

@@ -1,5 +1,8 @@
 // Package txnstate has the two state machines behind transactions: the RelayQueue of a source partition and the Marks
 // of a target. It has no clock, lock or I/O. Package txn describes the protocol.
+//
+// A target keeps its own mark for each source, because the table of idempotent producers forgets idle ones. Checkpoints
+// hold the pending messages, so that those do not hold back retention or compaction.
 package txnstate
 
 import (

@@ -39,6 +39,7 @@ func stamped(log []protocol.Frame, b []byte, n int) []protocol.Frame {
 	return log
 }
 
+// Guarantee: a transaction takes effect whole or not at all.
 func TestTargetStoresEachFrameOnceWhereverAppendsAreCut(t *testing.T) {
 	d := &txn.Delivery{Source: txn.Source{Topic: 1, Partition: 2}, Parcels: []txn.Parcel{{Serial: 5, Frames: frames(t, "a", "d1", "b")}, {Serial: 9, Frames: frames(t, "d2", "c")}}}
 	const whole = 7
@@ -106,6 +107,7 @@ func TestRelayQueueIsRebuiltExceptInACopyOfItsTopic(t *testing.T) {
 	require.Zero(t, o.Bytes())
 }
 
+// Guarantee: this limit holds, and does not block the work that frees it.
 func TestRelayQueueBounds(t *testing.T) {
 	var o RelayQueue
 	big := txn.Request{Outputs: []txn.Output{{Target: out, Frames: make([]byte, MaxPending/2)}}}
