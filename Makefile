@@ -53,7 +53,7 @@ dev: build ## Like run, with the gateway for Kafka clients at 127.0.0.1:9092
 	bin/millrace-gateway dev --data ./data
 
 # Twice as many packages as cores run at once, because the real-system tests mostly wait. Each package runs on one
-# thread (see docs/design/project.md).
+# thread (see docs/contributing/design.md).
 UNCACHED := -count=1
 TESTFLAGS = $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 GOTEST    = $(GO) test $(TESTFLAGS)

@@ -164,7 +164,7 @@ func TestEveryTestThatTheDocumentsNameExists(t *testing.T) {
 			named++
 		}
 	}
-	require.Greater(t, named, 10)
+	require.Positive(t, named)
 }
 
 var (

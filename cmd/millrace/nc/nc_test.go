@@ -370,14 +370,14 @@ func TestPlainToolsComposeWithTheFilters(t *testing.T) {
 	require.Contains(t, got.stdout, "RESPONSE OPEN #2 OK")
 }
 
-// The bash blocks of docs/contributing/debugging.md use the system's nc and xxd.
+// The bash blocks of docs/contributing/development.md use the system's nc and xxd.
 func TestPlainPipelinesOfTheDocumentWork(t *testing.T) {
 	for _, name := range []string{"bash", "nc", "xxd", "go"} {
 		system.Tool(t, name)
 	}
 	dir := t.TempDir()
 	require.NoError(t, os.Symlink(filepath.Dir(system.Binary(t)), filepath.Join(dir, "bin")))
-	text, err := os.ReadFile("../../../docs/contributing/debugging.md")
+	text, err := os.ReadFile("../../../docs/contributing/development.md")
 	require.NoError(t, err)
 	b := brokertest.Start(t)
 	blocks := regexp.MustCompile("(?s)```bash\n(.*?)```").FindAllStringSubmatch(string(text), -1)
