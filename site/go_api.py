@@ -8,7 +8,7 @@ import sys
 PACKAGES = ["./client", ".", "./broker/brokertest"]
 INTRODUCTION = """# Go API
 
-This page is generated from the source. [Use millrace from Go](../../docs/applications/guides.md) has whole programs.
+This page is generated from the source. [Use millrace from Go](../../docs/applications/go.md) has whole programs.
 For error codes, positions and other names of package `protocol`, run `go doc ./protocol` in a clone.
 """
 

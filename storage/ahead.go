@@ -47,7 +47,7 @@ const (
 
 	// folioSize is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
 	// touches it. Many small folios are expensive to manage, and large ones make each later write expensive
-	// (docs/design/logs.md#preallocation).
+	// (docs/contributing/design.md#logs).
 	folioSize = 128 << 10
 )
 

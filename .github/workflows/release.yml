@@ -1,4 +1,4 @@
-# See docs/contributing/releasing.md.
+# See docs/contributing/development.md#releasing.
 name: Release
 
 on:

@@ -8,7 +8,7 @@
 // machine drifts within seconds, so all sides of a row keep running and are loaded in alternating turns. A ratio is
 // the median of the ratios within a round of turns.
 //
-// Run it from the root of the repository. docs/contributing/performance.md describes its use, and how to add a row.
+// Run it from the root of the repository. docs/contributing/development.md#measuring-performance describes its use, and how to add a row.
 package main
 
 import (

@@ -123,7 +123,7 @@ func (f *followBench) measure() {
 	f.run("backups ls %s", f.store)
 }
 
-// BenchmarkFollow measures the costs that docs/operations/measurements.md states. Run it with -benchtime 1x.
+// BenchmarkFollow measures the costs that docs/operations/benchmarks.md states. Run it with -benchtime 1x.
 func BenchmarkFollow(b *testing.B) {
 	b.Run("data", func(b *testing.B) {
 		f := newFollowBench(b)

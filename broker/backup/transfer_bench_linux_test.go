@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-// These benchmarks measure "Backup transfers" in docs/operations/measurements.md. Run them with -benchtime 1x.
+// These benchmarks measure "Backup transfers" in docs/operations/benchmarks.md. Run them with -benchtime 1x.
 
 var (
 	benchPartitions = flag.Int("backup.partitions", 1, "partitions that share -backup.size")

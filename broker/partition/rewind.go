@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
-// This file accepts a request to rewind a queue, and rewind_state.go carries it out. docs/reference/rewind.md has the rules.
+// This file accepts a request to rewind a queue, and rewind_state.go carries it out. docs/applications/events.md#replay-events-for-one-service has the rules.
 
 // Rewound is the result of a rewind in one partition.
 type Rewound struct {

@@ -9,7 +9,7 @@ if ! [[ ${VERSION:-} =~ ^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.]+)?$ ]]; then
   exit 2
 fi
 for program in goreleaser dpkg-deb; do
-  command -v $program > /dev/null || { echo "$program is missing: see docs/contributing/releasing.md" >&2; exit 1; }
+  command -v $program > /dev/null || { echo "$program is missing: see docs/contributing/development.md#releasing" >&2; exit 1; }
 done
 SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2> /dev/null || echo 0)}"
 SOURCE_DATE="$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)"

@@ -79,7 +79,7 @@ func TestGoInstallWithoutTags(t *testing.T) {
 	require.Regexp(t, `^millrace v?\d+\.\d+\.\d+`, run(t, "bin/millrace", "version"))
 }
 
-// The steps of docs/contributing/releasing.md. With -n, go install fetches and resolves everything but compiles nothing.
+// The steps of docs/contributing/development.md#releasing. With -n, go install fetches and resolves everything but compiles nothing.
 func TestGoInstallOfARelease(t *testing.T) {
 	serveClone(t)
 	require.Error(t, exec.Command("origin/gateway/mod.sh", "pin", "0.99.0").Run())

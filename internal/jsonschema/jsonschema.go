@@ -3,7 +3,7 @@
 //
 // [Compile] refuses a schema that it would not enforce in full, and fetches
 // nothing. [Schema.Validate] takes time linear in the size of the value for
-// any schema. docs/reference/schemas.md describes the supported keywords, and
+// any schema. docs/applications/topics.md#schemas describes the supported keywords, and
 // docs/reference/limits.md lists the limits.
 //
 // A schema and a value are both parsed into a flat list of tokens

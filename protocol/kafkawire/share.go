@@ -30,7 +30,7 @@ const (
 )
 
 // ConfigTopic has a subscription for each group with configs, which are that subscription's labels
-// (docs/design/gateway.md#share-groups).
+// (docs/contributing/design.md#the-gateway).
 const ConfigTopic = "__group_configs"
 
 // RefuseConfigTopic returns an error for ConfigTopic, which clients must not use as a topic of their own.

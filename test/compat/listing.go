@@ -1,4 +1,4 @@
-// Package compat holds the gates that keep this tree compatible with the releases; docs/contributing/compatibility-gates.md
+// Package compat holds the gates that keep this tree compatible with the releases; docs/contributing/development.md#compatibility-gates
 // describes them.
 //
 // A listing is a sorted set of one-line facts about a public surface. The same code lists the newest release, once, into

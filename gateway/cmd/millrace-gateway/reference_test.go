@@ -30,7 +30,7 @@ func TestGatewayReferenceIsCurrent(t *testing.T) {
 
 	page := "# Gateway flags and metrics\n\n" + cli.GeneratedNote +
 		"Start with [running the gateway](../operations/gateway.md). Other pages have its [limits](limits.md#kafka-gateway), " +
-		"the rules for [Kafka](kafka.md) and [SQS](sqs.md), and the flags of the [backup commands](cli.md).\n\n" +
+		"the rules for [Kafka](../applications/kafka.md) and [SQS](../applications/sqs.md), and the flags of the [backup commands](cli.md).\n\n" +
 		"```text\n" + synopsis + "\n```\n\n" +
 		"## Flags\n\n" + header + strings.Join(serve, "") +
 		"\n## Flags of dev\n\n`dev` runs its own broker, so it lacks the flags for connecting to one. It adds or changes these:\n\n" + header

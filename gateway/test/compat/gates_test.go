@@ -1,7 +1,7 @@
 //go:build compat
 
 // Package compat_test holds the gates that keep the gateway compatible with the releases.
-// docs/contributing/compatibility-gates.md describes them.
+// docs/contributing/development.md#compatibility-gates describes them.
 package compat_test
 
 import (

@@ -1,4 +1,4 @@
-<!-- The libraries that `.ci/tools kafka` installs. docs/reference/kafka.md names their versions. -->
+<!-- The libraries that `.ci/tools kafka` installs. docs/applications/kafka.md names their versions. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>millrace</groupId>

@@ -1,4 +1,4 @@
-<!-- The connector that `.ci/tools debezium` installs. docs/reference/kafka.md names its version. -->
+<!-- The connector that `.ci/tools debezium` installs. docs/applications/kafka.md names its version. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>millrace</groupId>
