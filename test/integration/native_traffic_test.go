@@ -1,4 +1,4 @@
-package native_test
+package integration
 
 import (
 	"context"
@@ -23,7 +23,7 @@ func (c narrowConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func read(ctx context.Context, s *native.Session, behind bool) error {
+func readInSession(ctx context.Context, s *native.Session, behind bool) error {
 	in := native.NewInbox()
 	in.Behind = behind
 	_, _, err := s.Subscribe(ctx, "t", 0, in, 0, protocol.OpSubscribe, func(id uint32) native.Message {
@@ -51,7 +51,7 @@ func TestReadsDoNotDelayOtherRequestsOfTheirSession(t *testing.T) {
 		beforeTheMessage, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		for _, behind := range []bool{true, false} {
-			require.NoError(t, read(beforeTheMessage, s, behind))
+			require.NoError(t, readInSession(beforeTheMessage, s, behind))
 			testenv.Sleep(10 * time.Millisecond)
 			_, err = s.Inspect(beforeTheMessage, "t", false)
 			require.NoError(t, err)
@@ -76,6 +76,6 @@ func TestReadsShareALinkIfNoOtherOpens(t *testing.T) {
 		_, err := s.Inspect(t.Context(), "t", true)
 		require.NoError(t, err)
 		full = true
-		require.NoError(t, read(t.Context(), s, false))
+		require.NoError(t, readInSession(t.Context(), s, false))
 	})
 }

@@ -1,4 +1,4 @@
-package testenv_test
+package integration
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package isolation
+package integration
 
 import (
 	"fmt"
@@ -13,8 +13,8 @@ import (
 )
 
 // withDistantNode returns a site in which a distant node leads every third partition.
-func withDistantNode(t *testing.T, partitions int) *site {
-	s := start(t, func(o *cluster.Options) { o.ElectionTimeout = 3 * time.Second }, nil)
+func withDistantNode(t *testing.T, partitions int) *isolationSite {
+	s := startIsolationSite(t, func(o *cluster.Options) { o.ElectionTimeout = 3 * time.Second }, nil)
 	s.create(queues, client.TopicPartitions(partitions))
 	s.Transfer("", 0, s.Nodes[0])
 	for p := range partitions { // the distant node leads partition 0, which clients open first
@@ -50,7 +50,7 @@ func TestDeadNodeDelaysOnlyItsPartitions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				const partitions = 6
-				s := start(t, func(*cluster.Options) {}, nil)
+				s := startIsolationSite(t, func(*cluster.Options) {}, nil)
 				s.create(queues, client.TopicPartitions(partitions), client.TopicReplicas(1)) // no other node can take over
 				s.Transfer("", 0, s.Nodes[0])
 				dead := s.Nodes[2]

@@ -1,4 +1,4 @@
-package binding_test
+package integration
 
 import (
 	"context"
@@ -152,8 +152,8 @@ var repeatedChanges = map[string]repeatedChange{
 
 var root = client.User("root", "secret")
 
-// startSecured starts a standalone broker or three nodes, with the scene's topic.
-func startSecured(t *testing.T, o clustertest.Options) (*clustertest.Cluster, *scene) {
+// startSecuredScene starts a standalone broker or three nodes, with the scene's topic.
+func startSecuredScene(t *testing.T, o clustertest.Options) (*clustertest.Cluster, *bindingScene) {
 	secured := clustertest.WithAuth(t)
 	o.Server, o.Prepare = secured.Server, secured.Prepare
 	var c *clustertest.Cluster
@@ -164,13 +164,13 @@ func startSecured(t *testing.T, o clustertest.Options) (*clustertest.Cluster, *s
 	} else {
 		c = clustertest.Start(t, o)
 	}
-	s := &scene{T: t, admin: c.Nodes[0].Client(root, client.Routing(false))}
+	s := &bindingScene{T: t, admin: c.Nodes[0].Client(root, client.Routing(false))}
 	s.createTopic()
 	return c, s
 }
 
 // repeatAndUndo makes the change through the late network, so that the client repeats it, and then undoes it.
-func (r repeatedChange) repeatAndUndo(s *scene, addr string, late *lateNetwork) {
+func (r repeatedChange) repeatAndUndo(s *bindingScene, addr string, late *lateNetwork) {
 	c := must(client.Open(s.Context(), addr, root, client.Dialer(late.Dial)))
 	defer c.Close()
 	require.NoError(s, r.change(s.Context(), c))
@@ -183,7 +183,7 @@ func TestLateFirstAttemptUndoesNoNewerChange(t *testing.T) {
 	for _, standalone := range []bool{true, false} {
 		t.Run(fmt.Sprint("standalone=", standalone), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				c, s := startSecured(t, clustertest.Options{Standalone: standalone})
+				c, s := startSecuredScene(t, clustertest.Options{Standalone: standalone})
 				for name, r := range repeatedChanges {
 					// In a cluster, the attempts reach different nodes, and the partition then gets a third leader.
 					to := c.Nodes[len(c.Nodes)-1].Addr
@@ -206,7 +206,7 @@ func TestLateFirstAttemptUndoesNoNewerChange(t *testing.T) {
 func TestAttemptThatWaitsInACutOffNodeUndoesNoNewerChange(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		patient := func(_ *clustertest.Node, o *cluster.Options) { o.ElectionTimeout = 4 * time.Second }
-		c, s := startSecured(t, clustertest.Options{Cluster: patient})
+		c, s := startSecuredScene(t, clustertest.Options{Cluster: patient})
 		leader := c.Leader("", 0)
 		cutOff := c.Others(leader)[0]
 		s.admin = leader.Client(root, client.Routing(false))
@@ -234,7 +234,7 @@ func TestAttemptThatWaitsInACutOffNodeUndoesNoNewerChange(t *testing.T) {
 }
 
 func TestLateFirstAttemptOfAGatewayUndoesNoNewerChange(t *testing.T) {
-	inEachLayout(t, func(s *scene) {
+	inEachLayout(t, func(s *bindingScene) {
 		s.createTopic()
 		r := repeatedChanges["setting"]
 		late := &lateNetwork{dial: s.dial, op: r.op}
@@ -285,7 +285,7 @@ func TestOnlyTheNewestRepeatsAreRemembered(t *testing.T) {
 
 func TestUserWithoutRightsRecordsNoRepeat(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c, s := startSecured(t, clustertest.Options{})
+		c, s := startSecuredScene(t, clustertest.Options{})
 		must(s.admin.PutUser(t.Context(), "guest", access.UserChange{New: true, Password: new("a long password")}))
 		guest := c.Nodes[0].Client(client.User("guest", "a long password"))
 		commit := func() uint64 {

@@ -1,4 +1,4 @@
-package jobtrack_test
+package integration
 
 import (
 	"context"
@@ -23,8 +23,8 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
-// scene is the queue q of the topic t.
-type scene struct {
+// trackedJobs is the queue q of the topic t.
+type trackedJobs struct {
 	*testing.T
 	c   *client.Client
 	q   *client.Queue
@@ -32,8 +32,8 @@ type scene struct {
 	ids int
 }
 
-func newScene(t *testing.T, c *client.Client, topic []client.TopicOption, queue ...client.QueueOption) *scene {
-	s := &scene{T: t, c: c}
+func newTrackedJobs(t *testing.T, c *client.Client, topic []client.TopicOption, queue ...client.QueueOption) *trackedJobs {
+	s := &trackedJobs{T: t, c: c}
 	_, err := c.EnsureTopic(t.Context(), "t", topic...)
 	require.NoError(t, err)
 	s.q, err = c.Queue("t", "q", queue...)
@@ -46,18 +46,18 @@ func newScene(t *testing.T, c *client.Client, topic []client.TopicOption, queue 
 }
 
 // newID returns a UUID of version 7.
-func (s *scene) newID(at time.Time) string {
+func (s *trackedJobs) newID(at time.Time) string {
 	s.ids++
 	ms := at.UnixMilli()
 	return fmt.Sprintf("%08x-%04x-7000-8000-%012x", ms>>16, ms&0xffff, s.ids)
 }
 
 // newTaskID returns an ID such as Python's tasks generate.
-func (s *scene) newTaskID(at time.Time) string {
+func (s *trackedJobs) newTaskID(at time.Time) string {
 	return strings.Replace(s.newID(at), "-7000-", "-86d7-", 1)
 }
 
-func (s *scene) send(m client.Message) client.Job {
+func (s *trackedJobs) send(m client.Message) client.Job {
 	m.Topic = "t"
 	ack, err := s.p.Send(s.Context(), m)
 	require.NoError(s, err)
@@ -65,7 +65,7 @@ func (s *scene) send(m client.Message) client.Job {
 }
 
 // work ends all jobs that are ready. It rejects them, or acks each with its offset as the result.
-func (s *scene) work(reject bool) {
+func (s *trackedJobs) work(reject bool) {
 	ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
 	defer cancel()
 	require.NoError(s, s.q.Work(ctx, 64, func(ctx context.Context, d *client.Delivery) error {
@@ -78,7 +78,7 @@ func (s *scene) work(reject bool) {
 
 const reject, ack = true, false
 
-func (s *scene) redrive(o client.RedriveOptions) {
+func (s *trackedJobs) redrive(o client.RedriveOptions) {
 	stats, err := s.c.Redrive(s.Context(), "t.dlq", o)
 	require.NoError(s, err)
 	require.NotZero(s, stats.Redriven)
@@ -86,7 +86,7 @@ func (s *scene) redrive(o client.RedriveOptions) {
 }
 
 // leadsTo checks the state and the offset at which a job's status and its wait arrive.
-func (s *scene) leadsTo(job client.Job, state protocol.MessageState, offset uint64) {
+func (s *trackedJobs) leadsTo(job client.Job, state protocol.MessageState, offset uint64) {
 	s.Helper()
 	status, err := s.q.Status(s.Context(), job.Follow())
 	require.NoError(s, err)
@@ -96,12 +96,12 @@ func (s *scene) leadsTo(job client.Job, state protocol.MessageState, offset uint
 	require.Equal(s, status, waited)
 }
 
-func standalone(t *testing.T, topic []client.TopicOption, test func(*scene), queue ...client.QueueOption) {
-	testenv.Run(t, func(t *testing.T) { test(newScene(t, testenv.Start(t).Client(), topic, queue...)) })
+func withTrackedJobs(t *testing.T, topic []client.TopicOption, test func(*trackedJobs), queue ...client.QueueOption) {
+	testenv.Run(t, func(t *testing.T) { test(newTrackedJobs(t, testenv.Start(t).Client(), topic, queue...)) })
 }
 
 func TestAtomicRedriveIsFollowedUnlessItsCopiesAreAlike(t *testing.T) {
-	standalone(t, nil, func(s *scene) {
+	withTrackedJobs(t, nil, func(s *trackedJobs) {
 		first := s.send(client.Message{Value: []byte("v"), ID: "first"})
 		second := s.send(client.Message{Value: []byte("v"), ID: "second"})
 		twin := s.send(client.Message{Value: []byte("v")})
@@ -124,12 +124,12 @@ func TestAtomicRedriveIsFollowedUnlessItsCopiesAreAlike(t *testing.T) {
 }
 
 func TestJobStaysDeadUnlessItsOwnCopyIsInItsPartition(t *testing.T) {
-	for name, move := range map[string]func(*scene){
-		"the letter is dropped": func(s *scene) {
+	for name, move := range map[string]func(*trackedJobs){
+		"the letter is dropped": func(s *trackedJobs) {
 			_, err := s.c.DropDeadLetters(s.Context(), "t.dlq", nil, 0)
 			require.NoError(s, err)
 		},
-		"the letter goes to another topic": func(s *scene) {
+		"the letter goes to another topic": func(s *trackedJobs) {
 			_, err := s.c.EnsureTopic(s.Context(), "other")
 			require.NoError(s, err)
 			for range 2 { // the copy gets an offset that t has too, with the same value
@@ -138,10 +138,10 @@ func TestJobStaysDeadUnlessItsOwnCopyIsInItsPartition(t *testing.T) {
 			}
 			s.redrive(client.RedriveOptions{Into: "other"})
 		},
-		"the letters are deleted": func(s *scene) { require.NoError(s, s.c.DeleteTopic(s.Context(), "t.dlq")) },
+		"the letters are deleted": func(s *trackedJobs) { require.NoError(s, s.c.DeleteTopic(s.Context(), "t.dlq")) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			standalone(t, nil, func(s *scene) {
+			withTrackedJobs(t, nil, func(s *trackedJobs) {
 				job := s.send(client.Message{Value: []byte("v")})
 				s.work(reject)
 				s.send(client.Message{Value: []byte("v")})
@@ -155,23 +155,23 @@ func TestJobStaysDeadUnlessItsOwnCopyIsInItsPartition(t *testing.T) {
 
 func TestLetterOfADeletedTopicLeadsNowhere(t *testing.T) {
 	for _, values := range [][2]string{{"new", "old"}, {"old", "new"}} { // at the offsets of the old job and its copy
-		standalone(t, nil, func(s *scene) {
+		withTrackedJobs(t, nil, func(s *trackedJobs) {
 			s.send(client.Message{Value: []byte("old")})
 			s.work(reject)
 			s.redrive(client.RedriveOptions{})
 			require.NoError(s, s.c.DeleteTopic(s.Context(), "t"))
-			s = newScene(s.T, s.c, nil, client.DeadLetters("elsewhere"))
+			s = newTrackedJobs(s.T, s.c, nil, client.DeadLetters("elsewhere"))
 			job := s.send(client.Message{Value: []byte(values[0])})
 			s.work(reject)
 			s.send(client.Message{Value: []byte(values[1])})
-			newScene(s.T, s.c, nil, client.DeadLetters("t.dlq"))
+			newTrackedJobs(s.T, s.c, nil, client.DeadLetters("t.dlq"))
 			s.leadsTo(job, protocol.StateDead, 0)
 		})
 	}
 }
 
 func TestLetterIsFoundAfterItsTopicHasGainedPartitions(t *testing.T) {
-	standalone(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *scene) {
+	withTrackedJobs(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *trackedJobs) {
 		_, err := s.c.EnsureTopic(s.Context(), "t.dlq")
 		require.NoError(s, err)
 		job := s.send(client.Message{Partition: client.Partition(2)})
@@ -187,7 +187,7 @@ func TestLetterIsFoundAfterItsTopicHasGainedPartitions(t *testing.T) {
 func TestOutageOfTheLettersIsNotTakenForAFinalOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		cluster := clustertest.Start(t)
-		s := newScene(t, cluster.Client(), nil)
+		s := newTrackedJobs(t, cluster.Client(), nil)
 		_, err := s.c.EnsureTopic(t.Context(), "t.dlq", client.TopicReplicas(1))
 		require.NoError(t, err)
 		job := s.send(client.Message{})
@@ -197,7 +197,7 @@ func TestOutageOfTheLettersIsNotTakenForAFinalOutcome(t *testing.T) {
 		holder := cluster.Leader("t.dlq", 0)
 		other := cluster.Others(holder)[0]
 		cluster.Transfer("t", 0, other)
-		s = newScene(t, other.Client(client.RequestTimeout(10*time.Second)), nil)
+		s = newTrackedJobs(t, other.Client(client.RequestTimeout(10*time.Second)), nil)
 		holder.Stop()
 		_, err = s.q.Status(t.Context(), job.Follow())
 		require.ErrorIs(t, err, protocol.NoQuorum)
@@ -225,7 +225,7 @@ func TestOutageOfTheLettersIsNotTakenForAFinalOutcome(t *testing.T) {
 
 func TestChainOfReplacementsLongerThanOneLookupFollows(t *testing.T) {
 	const versions = 1100
-	standalone(t, nil, func(s *scene) {
+	withTrackedJobs(t, nil, func(s *trackedJobs) {
 		ctx, cancel := context.WithCancel(s.Context())
 		done := make(chan error)
 		go func() { done <- s.q.Work(ctx, 1, func(context.Context, *client.Delivery) error { return nil }) }()
@@ -244,7 +244,7 @@ func TestChainOfReplacementsLongerThanOneLookupFollows(t *testing.T) {
 }
 
 func TestIDWithATimeOutlastsTheWindow(t *testing.T) {
-	standalone(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *scene) {
+	withTrackedJobs(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *trackedJobs) {
 		const plain = "0123456789ab4000800000000000000f" // version 4
 		ids := []string{s.newID(time.Now()), s.newID(time.Now().Add(-time.Hour)), s.newTaskID(time.Now().Add(time.Hour)), plain}
 		ids[0] = strings.ReplaceAll(ids[0], "-", "")
@@ -270,7 +270,7 @@ func TestIDWithATimeOutlastsTheWindow(t *testing.T) {
 func TestLargeMessagesBeforeAJobHideNeitherItsIDNorItsCopy(t *testing.T) {
 	const large, size = 9, 2 << 20 // together more than a search reads
 	const small = 20               // so that a search needs several steps
-	standalone(t, []client.TopicOption{client.TopicMaxMessageBytes(2 * size)}, func(s *scene) {
+	withTrackedJobs(t, []client.TopicOption{client.TopicMaxMessageBytes(2 * size)}, func(s *trackedJobs) {
 		sendMany := func(n, size int) {
 			for range n {
 				s.send(client.Message{Value: make([]byte, size)})
@@ -295,7 +295,7 @@ func TestLargeMessagesBeforeAJobHideNeitherItsIDNorItsCopy(t *testing.T) {
 
 func TestHandlesOutlastRelocationAndThinning(t *testing.T) {
 	small := []client.TopicOption{client.TopicRetention(time.Minute), client.TopicSegmentBytes(64 << 10)}
-	standalone(t, small, func(s *scene) {
+	withTrackedJobs(t, small, func(s *trackedJobs) {
 		id := s.newID(time.Now())
 		s.send(client.Message{ID: "finished"})
 		snoozed := s.send(client.Message{ID: id, Key: []byte("snoozed")})
@@ -326,7 +326,7 @@ func TestHandlesOutlastRelocationAndThinning(t *testing.T) {
 // and as many dead letters.
 func readToFollow(t *testing.T, jobs int) (bytes int64) {
 	var read readCounter
-	withDisk(t, read.count, []client.TopicOption{client.TopicIDWindow(time.Second), client.TopicPartitions(2)}, func(s *scene) {
+	withDisk(t, read.count, []client.TopicOption{client.TopicIDWindow(time.Second), client.TopicPartitions(2)}, func(s *trackedJobs) {
 		t := s.T
 		others := func() {
 			for i := range jobs / 2 {
@@ -374,7 +374,7 @@ func TestIDThatIsUsedAgainFindsTheUnfinishedJob(t *testing.T) {
 		"an application's UUID of version 8": {2, 1, "-8000-"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			standalone(t, []client.TopicOption{client.TopicPartitions(c.partitions)}, func(s *scene) {
+			withTrackedJobs(t, []client.TopicOption{client.TopicPartitions(c.partitions)}, func(s *trackedJobs) {
 				id := strings.Replace(s.newID(time.Now()), "-7000-", c.version, 1)
 				s.send(client.Message{ID: id, Partition: client.Partition(0)})
 				s.work(ack)
@@ -398,10 +398,10 @@ func TestIDThatIsUsedAgainFindsTheUnfinishedJob(t *testing.T) {
 }
 
 // withDisk runs a test with a broker that calls before for each operation of its disk.
-func withDisk(t *testing.T, before func(vfs.Op) error, topic []client.TopicOption, test func(*scene)) {
+func withDisk(t *testing.T, before func(vfs.Op) error, topic []client.TopicOption, test func(*trackedJobs)) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, before) }})
-		test(newScene(t, b.Client(), topic))
+		test(newTrackedJobs(t, b.Client(), topic))
 	})
 }
 
@@ -418,7 +418,7 @@ func (c *readCounter) count(op vfs.Op) error {
 func TestIDOfATaskIsFoundWithoutReadingTheBacklog(t *testing.T) {
 	const backlog, size = 40, 100 << 10
 	var read readCounter
-	withDisk(t, read.count, []client.TopicOption{client.TopicPartitions(2)}, func(s *scene) {
+	withDisk(t, read.count, []client.TopicOption{client.TopicPartitions(2)}, func(s *trackedJobs) {
 		id := s.newTaskID(time.Now())
 		s.send(client.Message{ID: id, Partition: client.Partition(0)})
 		s.work(ack)
@@ -442,7 +442,7 @@ func TestJobStaysDeadIfItsLetterCannotBeRead(t *testing.T) {
 		}
 		return nil
 	}
-	withDisk(t, deny, nil, func(s *scene) {
+	withDisk(t, deny, nil, func(s *trackedJobs) {
 		job := s.send(client.Message{})
 		s.work(reject)
 		denying.Store(true)
@@ -461,7 +461,7 @@ func TestCopyOfATwinIsNotTakenForOneThatIsStillOnItsWay(t *testing.T) {
 		}
 		return nil
 	}
-	withDisk(t, refuse, nil, func(s *scene) {
+	withDisk(t, refuse, nil, func(s *trackedJobs) {
 		const between = 200 // more than one transaction moves
 		s.send(client.Message{Value: []byte("v")})
 		job := s.send(client.Message{Value: []byte("v")})
@@ -485,7 +485,7 @@ func TestCopyOfATwinIsNotTakenForOneThatIsStillOnItsWay(t *testing.T) {
 func TestCheckForATwinIsLimitedInBytes(t *testing.T) {
 	const large, size = 40, 512 << 10
 	var read readCounter
-	withDisk(t, read.count, nil, func(s *scene) {
+	withDisk(t, read.count, nil, func(s *trackedJobs) {
 		job := s.send(client.Message{})
 		s.work(reject)
 		s.redrive(client.RedriveOptions{Atomic: true})
@@ -503,7 +503,7 @@ func TestCheckForATwinIsLimitedInBytes(t *testing.T) {
 
 func TestSearchByTimeCountsFramesWithoutProducerFields(t *testing.T) {
 	const frames, size = 20, 512 << 10 // more than the search reads in one direction
-	standalone(t, nil, func(s *scene) {
+	withTrackedJobs(t, nil, func(s *trackedJobs) {
 		id := s.newID(time.Now())
 		plain, err := s.c.NewProducer(client.Unnumbered())
 		require.NoError(s, err)
@@ -521,7 +521,7 @@ func TestSearchByTimeCountsFramesWithoutProducerFields(t *testing.T) {
 
 func TestRepeatIsToldThatTheRedrivenCopyOfItsJobWasCancelled(t *testing.T) {
 	for _, atomic := range []bool{false, true} {
-		standalone(t, []client.TopicOption{client.TopicIDWindow(time.Minute)}, func(s *scene) {
+		withTrackedJobs(t, []client.TopicOption{client.TopicIDWindow(time.Minute)}, func(s *trackedJobs) {
 			reused := s.send(client.Message{ID: "reused"})
 			testenv.Sleep(5 * time.Minute) // the topic forgets the ID
 			cancelled := s.send(client.Message{ID: "cancelled"})

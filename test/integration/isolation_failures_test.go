@@ -1,4 +1,4 @@
-package isolation
+package integration
 
 import (
 	"testing"

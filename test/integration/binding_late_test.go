@@ -1,4 +1,4 @@
-package binding_test
+package integration
 
 import (
 	"context"
@@ -23,10 +23,10 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
-const partitions = 2
+const boundPartitions = 2
 
-// scene is a topic t with a queue q, a group g, a schedule, a schema, messages and a delayed message.
-type scene struct {
+// bindingScene is a topic t with a queue q, a group g, a schedule, a schema, messages and a delayed message.
+type bindingScene struct {
 	*testing.T
 	admin  *client.Client
 	open   func(...client.Option) *client.Client
@@ -38,7 +38,7 @@ type scene struct {
 }
 
 // narrowFilter changes the filter of q while that is paused, which leaves the waiting jobs to BACKLOG_FILTER.
-func (s *scene) narrowFilter(filter string) {
+func (s *bindingScene) narrowFilter(filter string) {
 	require.NoError(s, s.admin.PauseSubscription(s.Context(), "t", "q"))
 	must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: filter}))
 }
@@ -50,16 +50,16 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func (s *scene) createTopic() {
+func (s *bindingScene) createTopic() {
 	_ = s.admin.DeleteTopic(s.Context(), "t") // it may not exist
-	must(s.admin.CreateTopic(s.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: partitions},
+	must(s.admin.CreateTopic(s.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: boundPartitions},
 		{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupDelete | protocol.CleanupCompact)}}, false))
 	s.publish(3)
 	s.createParts(1)
 }
 
 // createParts replaces everything in the topic except its messages.
-func (s *scene) createParts(committed uint64) {
+func (s *bindingScene) createParts(committed uint64) {
 	testenv.Sleep(time.Millisecond)
 	ctx, c := s.Context(), s.admin
 	_, _, _ = c.DeleteSubscription(ctx, "t", "q"), c.DeleteCron(ctx, "t", "c"), c.DeleteSchema(ctx, "t") // they may not exist
@@ -75,10 +75,10 @@ func (s *scene) createParts(committed uint64) {
 }
 
 // publish adds n messages to each partition, and one delayed message.
-func (s *scene) publish(n uint32) {
+func (s *bindingScene) publish(n uint32) {
 	p := must(s.admin.NewProducer())
-	for i := range n * partitions {
-		must(p.Send(s.Context(), client.Message{Topic: "t", Partition: client.Partition(i % partitions), Key: []byte("k"), Value: []byte("1")}))
+	for i := range n * boundPartitions {
+		must(p.Send(s.Context(), client.Message{Topic: "t", Partition: client.Partition(i % boundPartitions), Key: []byte("k"), Value: []byte("1")}))
 	}
 	s.ticket = must(p.Send(s.Context(), client.Message{Topic: "t", Partition: client.Partition(0), Value: []byte("1"), Delay: time.Hour})).Ticket
 	require.NoError(s, p.Close(s.Context()))
@@ -93,7 +93,7 @@ type state struct {
 	Cron, Schema              bool
 }
 
-func (s *scene) state() (now state) {
+func (s *bindingScene) state() (now state) {
 	testenv.Sleep(time.Second)
 	ctx, c := s.Context(), s.admin
 	topic, err := c.DescribeTopic(ctx, "t")
@@ -144,7 +144,7 @@ func (c *heldConn) Write(b []byte) (int, error) {
 }
 
 // delay keeps a request on the network while meanwhile runs. It returns the states before and after its arrival.
-func (s *scene) delay(op protocol.Opcode, send sender, meanwhile func()) (before, after state, err error) {
+func (s *bindingScene) delay(op protocol.Opcode, send sender, meanwhile func()) (before, after state, err error) {
 	s.createTopic()
 	if op == protocol.OpSubscriptionRewind { // it affects only settled messages
 		must(s.admin.PurgeSubscription(s.Context(), "t", "q"))
@@ -172,10 +172,10 @@ func (s *scene) delay(op protocol.Opcode, send sender, meanwhile func()) (before
 	return before, s.state(), err
 }
 
-type sender func(*scene, *client.Client, protocol.Opcode) error
+type sender func(*bindingScene, *client.Client, protocol.Opcode) error
 
 func ask(key string, m interface{ AppendTo([]byte) []byte }) sender {
-	return func(s *scene, c *client.Client, op protocol.Opcode) error {
+	return func(s *bindingScene, c *client.Client, op protocol.Opcode) error {
 		return raw.Of(c).Ask(s.Context(), op, key, m, nil)
 	}
 }
@@ -197,19 +197,19 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpTopicCompact:  {ask("t", &protocol.TopicCompact{}), nil},
 	protocol.OpTopicTrim: {ask("t", &protocol.TopicTrim{Partition: protocol.AllPartitions, To: protocol.End}),
 		func(s *state) { s.Stored, s.Ready = 4, 4 }},
-	protocol.OpScheduleCancel: {func(s *scene, c *client.Client, _ protocol.Opcode) error {
+	protocol.OpScheduleCancel: {func(s *bindingScene, c *client.Client, _ protocol.Opcode) error {
 		_, err := c.CancelScheduled(s.Context(), "t", 0, s.ticket)
 		return err
 	}, func(s *state) { s.Delayed = 1 }},
-	protocol.OpScheduleCancelMany: {func(s *scene, c *client.Client, op protocol.Opcode) error {
+	protocol.OpScheduleCancelMany: {func(s *bindingScene, c *client.Client, op protocol.Opcode) error {
 		return ask("t", &protocol.ScheduleTickets{Indexes: []uint64{s.ticket}})(s, c, op)
 	}, func(s *state) { s.Delayed = 1 }},
-	protocol.OpScheduleCancelJob: {func(s *scene, c *client.Client, op protocol.Opcode) error {
+	protocol.OpScheduleCancelJob: {func(s *bindingScene, c *client.Client, op protocol.Opcode) error {
 		return ask("t", &jobwire.DelayedJob{Index: s.ticket, Queue: "q"})(s, c, op)
 	}, func(s *state) { s.CancelledInQueue = 1 }},
 	protocol.OpSchemaDelete: {ask("t", nil), func(s *state) { s.Schema = false }},
 	protocol.OpCronDelete:   {ask("t", &cronwire.Delete{Name: "c"}), func(s *state) { s.Cron = false }},
-	protocol.OpSubscriptionCreate: {func(s *scene, c *client.Client, _ protocol.Opcode) error {
+	protocol.OpSubscriptionCreate: {func(s *bindingScene, c *client.Client, _ protocol.Opcode) error {
 		_, err := c.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", DeadLetter: protocol.NoDeadLetter})
 		return err
 	}, nil},
@@ -227,24 +227,24 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpMessageCancel: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpSeek: {ask("t", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Position: protocol.End}}}),
 		func(s *state) { s.Committed = 3 }},
-	protocol.OpCommit: {func(s *scene, c *client.Client, _ protocol.Opcode) error {
+	protocol.OpCommit: {func(s *bindingScene, c *client.Client, _ protocol.Opcode) error {
 		return c.CommitGroup(s.Context(), "free", "t", map[uint32]uint64{0: 3})
 	}, func(s *state) { s.CommittedWithoutEpoch = 3 }},
 	protocol.OpGroupDelete:  {ask("g", nil), func(s *state) { s.Committed = protocol.NoStop }},
 	protocol.OpOffsetDelete: {ask("t", &protocol.Committed{Group: "g"}), func(s *state) { s.Committed = protocol.NoStop }},
 }
 
-func inEachLayout(t *testing.T, test func(*scene)) {
+func inEachLayout(t *testing.T, test func(*bindingScene)) {
 	t.Run("standalone", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			b := testenv.Start(t)
-			test(&scene{T: t, admin: b.Client(), open: b.Client, dial: b.Dial})
+			test(&bindingScene{T: t, admin: b.Client(), open: b.Client, dial: b.Dial})
 		})
 	})
 	t.Run("cluster", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t)
-			test(&scene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
+			test(&bindingScene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
 		})
 	})
 }
@@ -254,7 +254,7 @@ func TestLateRequestAffectsOnlyWhatExistedWhenItWasIssued(t *testing.T) {
 		t.Run(op.String(), func(t *testing.T) {
 			require.Contains(t, operations, op)
 			o := operations[op]
-			inEachLayout(t, func(s *scene) {
+			inEachLayout(t, func(s *bindingScene) {
 				s.filtersLate = op == protocol.OpBacklogFilter
 				before, after, err := s.delay(op, o.send, s.createTopic)
 				require.Equal(s, before, after, "a new topic")
@@ -283,7 +283,7 @@ func TestLateRequestAffectsOnlyWhatExistedWhenItWasIssued(t *testing.T) {
 }
 
 func TestLateDropKeepsTheLettersOfANewTopic(t *testing.T) {
-	inEachLayout(t, func(s *scene) {
+	inEachLayout(t, func(s *bindingScene) {
 		create := func() {
 			testenv.Sleep(time.Millisecond)
 			s.createTopic()
@@ -335,7 +335,7 @@ func (c muteConn) Write(b []byte) (int, error) {
 }
 
 func TestTimeoutBeforeTheRequestIsSentSaysThatItHasNoEffect(t *testing.T) {
-	inEachLayout(t, func(s *scene) {
+	inEachLayout(t, func(s *bindingScene) {
 		s.createTopic()
 		c := s.open(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			nc, err := s.dial(ctx, network, addr)
@@ -349,7 +349,7 @@ func TestTimeoutBeforeTheRequestIsSentSaysThatItHasNoEffect(t *testing.T) {
 }
 
 func TestLateFilteringOfABacklogKeepsNewerJobs(t *testing.T) {
-	inEachLayout(t, func(s *scene) {
+	inEachLayout(t, func(s *bindingScene) {
 		s.filtersLate = true
 		before, after, err := s.delay(protocol.OpBacklogFilter, operations[protocol.OpBacklogFilter].send, func() {
 			must(s.admin.AlterSubscription(s.Context(), "t", protocol.SubscriptionSpec{Name: "q", Match: protocol.NoFilter}))

@@ -1,4 +1,4 @@
-package manage_test
+package integration
 
 import (
 	"os"
@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
-// publish stores n messages in the topic t.
-func publish(t *testing.T, c *client.Client, n int) {
+// publishForPreview stores n messages in the topic t.
+func publishForPreview(t *testing.T, c *client.Client, n int) {
 	p, err := c.NewProducer()
 	require.NoError(t, err)
 	for range n {
@@ -27,7 +27,7 @@ func publish(t *testing.T, c *client.Client, n int) {
 func TestASeekToTheStartFollowsAStartThatHasMovedSinceThePreview(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
-		publish(t, c, 3)
+		publishForPreview(t, c, 3)
 		seek, err := manage.PreviewSeek(t.Context(), c, "g", "t", []protocol.OffsetsItem{{Position: protocol.Start}})
 		require.NoError(t, err)
 		_, err = c.TrimTopic(t.Context(), "t", 0, protocol.At(2), false)
@@ -42,7 +42,7 @@ func TestThePreviewOfATrimWarnsOfLossesThatItCouldNotCount(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()
-		publish(t, c, 1)
+		publishForPreview(t, c, 1)
 		trimmed, err := c.TrimTopic(t.Context(), "t", 0, protocol.End, true)
 		require.NoError(t, err)
 		b.Fail("LOSS_PREVIEW", 100, protocol.Internal)

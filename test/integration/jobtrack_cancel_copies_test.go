@@ -1,4 +1,4 @@
-package jobtrack_test
+package integration
 
 import (
 	"fmt"
@@ -21,7 +21,7 @@ import (
 
 // redrivenCopies is a scene whose ready jobs are redriven copies, with the IDs "0", "1" and so on.
 type redrivenCopies struct {
-	*scene
+	*trackedJobs
 	offsets  []uint64
 	readTime atomic.Int64 // the time.Duration of each read of the dead letters
 }
@@ -35,7 +35,7 @@ func newRedrivenCopies(t *testing.T, jobs int) *redrivenCopies {
 		return nil
 	}
 	b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, delay) }})
-	r.scene = newScene(t, b.Client(), nil)
+	r.trackedJobs = newTrackedJobs(t, b.Client(), nil)
 	for i := range jobs {
 		r.send(client.Message{ID: fmt.Sprint(i)})
 		r.offsets = append(r.offsets, uint64(jobs+i))

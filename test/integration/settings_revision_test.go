@@ -1,4 +1,4 @@
-package settingrules_test
+package integration
 
 import (
 	"context"
@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
 
-// queueOf returns the queue as a revision declares it. Filters alternate, so a revision can bring an earlier one back.
-func queueOf(t *testing.T, c *client.Client, topic string, n uint64) *client.Queue {
+// revisedQueue returns the queue as a revision declares it. Filters alternate, so a revision can bring an earlier one back.
+func revisedQueue(t *testing.T, c *client.Client, topic string, n uint64) *client.Queue {
 	q, err := c.Queue(topic, "q", client.Revision(n), client.Match(fmt.Sprint("type=", n%2)), client.MaxAttempts(int(n)), client.DeadLetters(fmt.Sprint("dead", n)))
 	require.NoError(t, err)
 	return q
@@ -34,7 +34,7 @@ func scheduleOf(topic string, n uint64) client.Cron {
 func deploy(t *testing.T, c *client.Client, topic string, n uint64) {
 	_, err := c.EnsureTopic(t.Context(), topic, client.TopicRevision(n), client.TopicPartitions(int(n)))
 	assert.NoError(t, err)
-	_, err = queueOf(t, c, topic, n).Ensure(t.Context())
+	_, err = revisedQueue(t, c, topic, n).Ensure(t.Context())
 	assert.NoError(t, err)
 	_, err = c.PutCron(t.Context(), scheduleOf(topic, n))
 	assert.NoError(t, err)
@@ -79,7 +79,7 @@ func TestAnOlderInstanceWorksAndChangesNothing(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		for d, err := range queueOf(t, c, "t", 1).Deliveries(ctx) {
+		for d, err := range revisedQueue(t, c, "t", 1).Deliveries(ctx) {
 			require.NoError(t, err)
 			require.Equal(t, "new", string(d.Value))
 			break
@@ -103,7 +103,7 @@ func TestARefusedWorkerIsNotAdvisedToChangeTheQueueWithoutARevision(t *testing.T
 			}
 			return ""
 		}
-		newer := queueOf(t, c, "t", 2)
+		newer := revisedQueue(t, c, "t", 2)
 		require.Contains(t, refusalOf(newer), "declare revision 2 before it starts, with Ensure")
 		_, err := newer.Ensure(t.Context())
 		require.NoError(t, err)
@@ -112,7 +112,7 @@ func TestARefusedWorkerIsNotAdvisedToChangeTheQueueWithoutARevision(t *testing.T
 		unnumbered, err := c.Queue("t", "q", client.MaxAttempts(1))
 		require.NoError(t, err)
 		require.Contains(t, refusalOf(unnumbered), "give the worker the revision")
-		require.Empty(t, refusalOf(queueOf(t, c, "t", 1)))
+		require.Empty(t, refusalOf(revisedQueue(t, c, "t", 1)))
 	})
 }
 
@@ -136,7 +136,7 @@ func TestAChangeWithoutARevisionAppliesUntilTheNextStart(t *testing.T) {
 
 		_, err = c.AlterSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRevision}}})
 		require.NoError(t, err)
-		q, err = queueOf(t, c, "t", 1).Ensure(t.Context())
+		q, err = revisedQueue(t, c, "t", 1).Ensure(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, "type=1", q.Spec.Match, "the operator has removed the revision")
 		_, err = c.Queue("t", "q", client.Revision(0))
@@ -217,14 +217,14 @@ func TestRacingInstancesLeaveTheNewestRevision(t *testing.T) {
 	})
 }
 
-var writeFixture = flag.Bool("write-fixture", false, "replace "+fixture+"; never do that once its format is released")
+var writeRevisionsFixture = flag.Bool("write-revisions-fixture", false, "replace "+revisionsFixture+"; never do that once its format is released")
 
-// fixture is a killed member at metadata level 7. Its topic, queue and schedule have revision 2, and revision 3 has
+// revisionsFixture is a killed member at metadata level 7. Its topic, queue and schedule have revision 2, and revision 3 has
 // removed the schedule gone.
-const fixture = "testdata/revisions.tar.gz"
+const revisionsFixture = "testdata/revisions.tar.gz"
 
 func TestStoredRevisionsOfLevel7OpenWhole(t *testing.T) {
-	if *writeFixture {
+	if *writeRevisionsFixture {
 		testenv.Run(t, func(t *testing.T) {
 			n := clustertest.Start(t, clustertest.Options{Nodes: 1}).Nodes[0]
 			c := n.Client()
@@ -233,14 +233,14 @@ func TestStoredRevisionsOfLevel7OpenWhole(t *testing.T) {
 			_, err := c.DeleteCronAtRevision(t.Context(), "t", "gone", 3)
 			require.NoError(t, err)
 			n.Kill()
-			clustertest.PackDisk(t, n.Disk, fixture)
+			clustertest.PackDisk(t, n.Disk, revisionsFixture)
 		})
 	}
 	testenv.Run(t, func(t *testing.T) {
 		cluster := clustertest.Start(t, clustertest.Options{Nodes: 1})
 		n := cluster.Nodes[0]
 		n.Kill()
-		n.Disk = clustertest.UnpackDisk(t, fixture)
+		n.Disk = clustertest.UnpackDisk(t, revisionsFixture)
 		n.Start()
 		cluster.Settle()
 		c := n.Client()

@@ -1,4 +1,4 @@
-package isolation
+package integration
 
 import (
 	"crypto/tls"
@@ -20,16 +20,16 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/waits"
 )
 
-// site is three nodes with TLS and the HTTP API, and a round trip of 1 ms.
-type site struct {
+// isolationSite is three nodes with TLS and the HTTP API, and a round trip of 1 ms.
+type isolationSite struct {
 	*clustertest.Cluster
 	t   *testing.T
 	tls *tls.Config
 	api [3]string // addresses, by node
 }
 
-func start(t *testing.T, configure func(*cluster.Options), fault func(*clustertest.Node, vfs.Op) error) *site {
-	s := &site{t: t, tls: tlstest.Config(t)}
+func startIsolationSite(t *testing.T, configure func(*cluster.Options), fault func(*clustertest.Node, vfs.Op) error) *isolationSite {
+	s := &isolationSite{t: t, tls: tlstest.Config(t)}
 	s.Cluster = clustertest.Start(t, clustertest.Options{
 		Latency: func() time.Duration { return 500 * time.Microsecond },
 		Fault:   fault,
@@ -46,7 +46,7 @@ func start(t *testing.T, configure func(*cluster.Options), fault func(*clusterte
 	return s
 }
 
-func (s *site) serveAPI(n *clustertest.Node) {
+func (s *isolationSite) serveAPI(n *clustertest.Node) {
 	listener, err := memnet.Listen(s.api[n.Index])
 	require.NoError(s.t, err)
 	s.api[n.Index] = listener.Addr().String()
@@ -54,11 +54,11 @@ func (s *site) serveAPI(n *clustertest.Node) {
 }
 
 // client returns a client that, as by default, connects to the leaders.
-func (s *site) client(options ...client.Option) *client.Client {
+func (s *isolationSite) client(options ...client.Option) *client.Client {
 	return s.Client(append([]client.Option{client.TLS(s.tls), client.Routing(true)}, options...)...)
 }
 
-func (s *site) create(queues []string, options ...client.TopicOption) {
+func (s *isolationSite) create(queues []string, options ...client.TopicOption) {
 	admin := s.client()
 	_, err := admin.EnsureTopic(s.t.Context(), waits.Topic, options...)
 	require.NoError(s.t, err)
@@ -72,7 +72,7 @@ func (s *site) create(queues []string, options ...client.TopicOption) {
 var queues = []string{"worker", "forwarded-worker", "busy-worker", "http-worker"}
 
 // consume starts a consumer of each kind.
-func (s *site) consume(load *waits.Load) {
+func (s *isolationSite) consume(load *waits.Load) {
 	load.Work("worker", s.client(), 4, time.Millisecond)
 	load.Work("forwarded-worker", s.client(client.Routing(false)), 4, time.Millisecond)
 	load.Work("busy-worker", s.client(), 200, 5*time.Second)
@@ -81,7 +81,7 @@ func (s *site) consume(load *waits.Load) {
 	load.WorkOverHTTP("http-worker", s.web())
 }
 
-func (s *site) web() waits.API {
+func (s *isolationSite) web() waits.API {
 	web := waits.API{Client: &http.Client{Transport: &http.Transport{DialContext: memnet.Dial, TLSClientConfig: s.tls}}}
 	for _, addr := range s.api {
 		web.URLs = append(web.URLs, "https://"+addr)

@@ -1,4 +1,4 @@
-package schemawire_test
+package integration
 
 import (
 	"fmt"
@@ -25,7 +25,7 @@ import (
 
 const integers = `{"type":"integer"}`
 
-func create(t *testing.T, c *client.Client, options ...client.TopicOption) {
+func createWithSchema(t *testing.T, c *client.Client, options ...client.TopicOption) {
 	settings, err := client.TopicSettings(options...)
 	require.NoError(t, err)
 	_, err = c.CreateTopic(t.Context(), "t", settings, false)
@@ -38,15 +38,17 @@ func set(t *testing.T, c *client.Client, document string, mode client.SchemaMode
 	require.NoError(t, err)
 }
 
-func producer(t *testing.T, c *client.Client, options ...client.ProducerOption) *client.Producer {
+func schemaProducer(t *testing.T, c *client.Client, options ...client.ProducerOption) *client.Producer {
 	p, err := c.NewProducer(options...)
 	require.NoError(t, err)
 	return p
 }
 
-func message(value string) client.Message { return client.Message{Topic: "t", Value: []byte(value)} }
+func schemaMessage(value string) client.Message {
+	return client.Message{Topic: "t", Value: []byte(value)}
+}
 
-func send(t *testing.T, p *client.Producer, m client.Message) error {
+func sendChecked(t *testing.T, p *client.Producer, m client.Message) error {
 	_, err := p.Send(t.Context(), m)
 	return err
 }
@@ -76,13 +78,13 @@ func TestSchemaFailsOnlyBadMessagesAndKeepsTheOrder(t *testing.T) {
 				testenv.Run(t, func(t *testing.T) {
 					b, rng := testenv.Start(t), rand.New(rand.NewPCG(uint64(seed), 1))
 					c := b.Client()
-					create(t, c, client.TopicPartitions(1), client.TopicCompress(test.gz))
+					createWithSchema(t, c, client.TopicPartitions(1), client.TopicCompress(test.gz))
 					set(t, c, integers, client.SchemaEnforce)
-					p, due := producer(t, c, append(test.options, client.DeliveryTimeout(time.Hour))...), time.Now().Add(time.Minute)
+					p, due := schemaProducer(t, c, append(test.options, client.DeliveryTimeout(time.Hour))...), time.Now().Add(time.Minute)
 					var want []string
 					results, valid := make([]error, 600), make([]bool, 600)
 					for i := range results {
-						m := message(fmt.Sprintf("%200d", i))
+						m := schemaMessage(fmt.Sprintf("%200d", i))
 						if valid[i] = rng.Float64() >= bad; valid[i] {
 							want = append(want, string(m.Value))
 						} else {
@@ -119,9 +121,9 @@ func TestSchemaFailsOnlyBadMessagesAndKeepsTheOrder(t *testing.T) {
 func TestSchemaRefusesBatchesTransactionsAndSchedulesWhole(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, c := t.Context(), testenv.Start(t).Client()
-		create(t, c, client.TopicPartitions(1))
+		createWithSchema(t, c, client.TopicPartitions(1))
 		set(t, c, `{"items":{"minimum":0}}`, client.SchemaEnforce)
-		p := producer(t, c)
+		p := schemaProducer(t, c)
 		var batch client.Batch
 		require.NoError(t, batch.Add(nil, []byte("[1]")))
 		require.NoError(t, batch.Add(nil, []byte("[1,-1]")))
@@ -130,14 +132,14 @@ func TestSchemaRefusesBatchesTransactionsAndSchedulesWhole(t *testing.T) {
 		path, rule, _ := client.SchemaViolation(err)
 		require.Equal(t, "$[1] minimum", path+" "+rule)
 
-		err = p.SendAtomic(ctx, client.Message{Topic: "other", Value: []byte("x")}, message("[]"), message("[-1]"))
+		err = p.SendAtomic(ctx, client.Message{Topic: "other", Value: []byte("x")}, schemaMessage("[]"), schemaMessage("[-1]"))
 		require.ErrorIs(t, err, protocol.SchemaViolation)
 		require.ErrorContains(t, err, "messages[2]")
 		_, err = c.PutCron(ctx, client.Cron{Topic: "t", Name: "n", Every: time.Second, Value: []byte{}})
 		require.ErrorIs(t, err, protocol.SchemaViolation)
 		testenv.Sleep(time.Minute)
 		require.Empty(t, append(values(t, c, "t"), values(t, c, "other")...))
-		require.NoError(t, send(t, p, client.Message{Topic: "t", Key: []byte("tombstone")}))
+		require.NoError(t, sendChecked(t, p, client.Message{Topic: "t", Key: []byte("tombstone")}))
 	})
 }
 
@@ -145,12 +147,12 @@ func TestSchemaRefusesNothingThatWasAccepted(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, b := t.Context(), testenv.Start(t)
 		c, other := b.Client(), b.Client()
-		create(t, c, client.TopicPartitions(1))
-		p := producer(t, c)
-		withID, delayed := message("id"), message("delayed")
+		createWithSchema(t, c, client.TopicPartitions(1))
+		p := schemaProducer(t, c)
+		withID, delayed := schemaMessage("id"), schemaMessage("delayed")
 		withID.ID, delayed.Delay = "1", time.Minute
-		require.NoError(t, send(t, p, withID))
-		require.NoError(t, send(t, p, delayed))
+		require.NoError(t, sendChecked(t, p, withID))
+		require.NoError(t, sendChecked(t, p, delayed))
 		cron := client.Cron{Topic: "t", Name: "n", Every: 2 * time.Minute, Value: []byte("cron")}
 		_, err := c.PutCron(ctx, cron)
 		require.NoError(t, err)
@@ -158,13 +160,13 @@ func TestSchemaRefusesNothingThatWasAccepted(t *testing.T) {
 		// The acknowledgement is lost, and the schema is set before the producer can send the run again.
 		b.DropAnswersAfter(0)
 		acked := make(chan client.Ack, 1)
-		require.NoError(t, p.Async(message("repeated"), func(a client.Ack, _ error) { acked <- a }))
+		require.NoError(t, p.Async(schemaMessage("repeated"), func(a client.Ack, _ error) { acked <- a }))
 		testenv.Sleep(0)
 		b.Fail("PRODUCE", 3, protocol.Throttled)
 		set(t, other, integers, client.SchemaEnforce)
 		require.True(t, (<-acked).Duplicate)
 
-		require.NoError(t, send(t, p, withID))
+		require.NoError(t, sendChecked(t, p, withID))
 		_, err = c.PutCron(ctx, cron)
 		require.NoError(t, err)
 		testenv.Sleep(3 * time.Minute)
@@ -179,13 +181,13 @@ func TestSchemaRefusesNothingThatWasAccepted(t *testing.T) {
 func TestSchemaPassesDeadLettersAndARefusedRedriveKeepsThem(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, c := t.Context(), testenv.Start(t).Client()
-		create(t, c, client.TopicPartitions(1))
+		createWithSchema(t, c, client.TopicPartitions(1))
 		_, err := c.CreateTopic(ctx, "t.dlq", nil, false)
 		require.NoError(t, err)
 		_, _, err = c.SetSchema(ctx, "t.dlq", []byte("false"), client.SchemaEnforce)
 		require.NoError(t, err)
 		for _, value := range []string{"x", "1"} {
-			require.NoError(t, send(t, producer(t, c), message(value)))
+			require.NoError(t, sendChecked(t, schemaProducer(t, c), schemaMessage(value)))
 		}
 		q, err := c.Queue("t", "q", client.BeginAt(protocol.Start))
 		require.NoError(t, err)
@@ -212,12 +214,12 @@ func TestSchemaPassesDeadLettersAndARefusedRedriveKeepsThem(t *testing.T) {
 // versionsAndModes is the same on a standalone broker and in a cluster.
 func versionsAndModes(t *testing.T, connect func(...client.Option) *client.Client, restart func()) {
 	ctx, c := t.Context(), connect()
-	create(t, c, client.TopicDurability(protocol.LevelNone), client.TopicPartitions(3))
+	createWithSchema(t, c, client.TopicDurability(protocol.LevelNone), client.TopicPartitions(3))
 	_, _, err := c.SetSchema(ctx, "t", []byte(integers), client.SchemaEnforce)
 	require.ErrorContains(t, err, "durability of at least written")
 	set(t, c, integers, client.SchemaWarn)
 	for n := range uint32(3) {
-		require.NoError(t, send(t, producer(t, c), client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("x")}))
+		require.NoError(t, sendChecked(t, schemaProducer(t, c), client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("x")}))
 	}
 	s, err := c.DescribeSchema(ctx, "t", 0)
 	require.NoError(t, err)
@@ -240,16 +242,16 @@ func versionsAndModes(t *testing.T, connect func(...client.Option) *client.Clien
 	require.Equal(t, [3]int{3, 12, schemawire.MaxBytes}, [3]int{int(s.Oldest), int(s.Version), len(s.Document)})
 	_, err = c.DescribeSchema(ctx, "t", 2)
 	require.ErrorIs(t, err, protocol.UnknownSchema)
-	p := producer(t, c)
+	p := schemaProducer(t, c)
 	for n := range uint32(3) {
-		require.ErrorIs(t, send(t, p, client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("19")}), protocol.SchemaViolation)
+		require.ErrorIs(t, sendChecked(t, p, client.Message{Topic: "t", Partition: client.Partition(n), Value: []byte("19")}), protocol.SchemaViolation)
 	}
-	require.NoError(t, send(t, p, message("20")))
+	require.NoError(t, sendChecked(t, p, schemaMessage("20")))
 	for s, err := range c.Schemas(ctx, "") {
 		require.NoError(t, err)
 		require.NoError(t, c.DeleteSchema(ctx, s.Topic))
 	}
-	require.NoError(t, send(t, p, message("19")))
+	require.NoError(t, sendChecked(t, p, schemaMessage("19")))
 	require.ErrorIs(t, c.DeleteSchema(ctx, "t"), protocol.UnknownSchema)
 }
 
@@ -280,11 +282,11 @@ func TestSchemaIsInMetadataSnapshots(t *testing.T) {
 func TestSchemaRefusalDoesNotHoldBackTheNextMessage(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
-		create(t, c, client.TopicPartitions(1))
+		createWithSchema(t, c, client.TopicPartitions(1))
 		set(t, c, integers, client.SchemaEnforce)
-		p := producer(t, c, client.DeliveryTimeout(time.Second))
-		require.ErrorIs(t, send(t, p, client.Message{Topic: "t", ID: "a", Value: []byte("x")}), protocol.SchemaViolation)
-		require.NoError(t, send(t, p, client.Message{Topic: "t", ID: "b", Value: []byte("1")}))
+		p := schemaProducer(t, c, client.DeliveryTimeout(time.Second))
+		require.ErrorIs(t, sendChecked(t, p, client.Message{Topic: "t", ID: "a", Value: []byte("x")}), protocol.SchemaViolation)
+		require.NoError(t, sendChecked(t, p, client.Message{Topic: "t", ID: "b", Value: []byte("1")}))
 	})
 }
 
@@ -304,11 +306,11 @@ func TestSchemaRefusesOnlyTheNewPartOfAPartlyStoredRun(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				b := testenv.Start(t)
 				c := b.Client()
-				create(t, c, client.TopicPartitions(1))
-				p, results := producer(t, c), map[string]chan error{}
+				createWithSchema(t, c, client.TopicPartitions(1))
+				p, results := schemaProducer(t, c), map[string]chan error{}
 				async := func(values ...string) {
 					for _, value := range values {
-						m, result := message(value), make(chan error, 1)
+						m, result := schemaMessage(value), make(chan error, 1)
 						results[value] = result
 						if ids {
 							m.ID = value
@@ -346,7 +348,7 @@ func TestSchemaRefusesBatchesWithAnApplicationsCodec(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()
-		create(t, c, client.TopicPartitions(1))
+		createWithSchema(t, c, client.TopicPartitions(1))
 		topic, err := b.Broker.Topic("t")
 		require.NoError(t, err)
 		publish := func() partition.Receipt {
@@ -373,8 +375,8 @@ func TestSchemaRefusesBatchesWithAnApplicationsCodec(t *testing.T) {
 func TestSchemaCheckReadsCompressedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
-		create(t, c, client.TopicPartitions(1), client.TopicCompress(true))
-		require.NoError(t, send(t, producer(t, c), message(fmt.Sprintf("%5000d", 1))))
+		createWithSchema(t, c, client.TopicPartitions(1), client.TopicCompress(true))
+		require.NoError(t, sendChecked(t, schemaProducer(t, c), schemaMessage(fmt.Sprintf("%5000d", 1))))
 		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
 		require.NoError(t, err)
 		require.Equal(t, raw.SchemaCheck{Checked: 1}, check)
@@ -384,14 +386,14 @@ func TestSchemaCheckReadsCompressedBatches(t *testing.T) {
 func TestSchemaCheckDoesNotWaitForAnOpenTransaction(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := testenv.Start(t).Client()
-		create(t, c, client.TopicPartitions(1))
-		require.NoError(t, send(t, producer(t, c), message("1")))
+		createWithSchema(t, c, client.TopicPartitions(1))
+		require.NoError(t, sendChecked(t, schemaProducer(t, c), schemaMessage("1")))
 		p, err := c.NewTransactionalProducer(t.Context(), "editor")
 		require.NoError(t, err)
 		defer p.Close(t.Context())
 		tx, err := p.Begin(t.Context())
 		require.NoError(t, err)
-		_, err = tx.Send(t.Context(), message("2"))
+		_, err = tx.Send(t.Context(), schemaMessage("2"))
 		require.NoError(t, err)
 
 		check, err := raw.Of(c).CheckSchema(t.Context(), "t", []byte(integers), 10)
@@ -420,21 +422,21 @@ func TestSchemaWarningLogsNoKeyOfAMap(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var log system.Output
 		c := testenv.Start(t, brokertest.Options{Log: &log}).Client()
-		create(t, c)
+		createWithSchema(t, c)
 		set(t, c, `{"properties":{"users":{"additionalProperties":false}}}`, client.SchemaWarn)
-		require.NoError(t, send(t, producer(t, c), message(`{"users":{"a@example.com":1}}`)))
+		require.NoError(t, sendChecked(t, schemaProducer(t, c), schemaMessage(`{"users":{"a@example.com":1}}`)))
 		require.Contains(t, log.String(), "$.users.*")
 		require.NotContains(t, log.String(), "example.com")
 	})
 }
 
-// budget records what validation takes.
-type budget struct{ used, takes atomic.Int64 }
+// countingBudget records what validation takes.
+type countingBudget struct{ used, takes atomic.Int64 }
 
-func (*budget) Limit() int64 { return 1 << 30 }
-func (*budget) Wake()        {}
+func (*countingBudget) Limit() int64 { return 1 << 30 }
+func (*countingBudget) Wake()        {}
 
-func (b *budget) Charge(bytes int64) {
+func (b *countingBudget) Charge(bytes int64) {
 	if b.used.Add(bytes) > 0 {
 		b.takes.Add(1)
 	}
@@ -442,15 +444,15 @@ func (b *budget) Charge(bytes int64) {
 
 func TestSchemaChargesALargeValueOnceEvenIfItIsRefused(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b, memory := testenv.Start(t), new(budget)
+		b, memory := testenv.Start(t), new(countingBudget)
 		b.Broker.Runtime().Validation.SetBudget(memory)
 		c := b.Client()
-		create(t, c)
+		createWithSchema(t, c)
 		set(t, c, integers, client.SchemaEnforce)
-		p, digits := producer(t, c), strings.Repeat("1", 20_000)
-		require.NoError(t, send(t, p, message("1")))
-		require.NoError(t, send(t, p, message(digits)))
-		require.ErrorIs(t, send(t, p, message(digits+".5")), protocol.SchemaViolation)
+		p, digits := schemaProducer(t, c), strings.Repeat("1", 20_000)
+		require.NoError(t, sendChecked(t, p, schemaMessage("1")))
+		require.NoError(t, sendChecked(t, p, schemaMessage(digits)))
+		require.ErrorIs(t, sendChecked(t, p, schemaMessage(digits+".5")), protocol.SchemaViolation)
 		require.EqualValues(t, 2, memory.takes.Load())
 		require.Zero(t, memory.used.Load())
 	})

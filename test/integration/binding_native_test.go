@@ -1,4 +1,4 @@
-package binding_test
+package integration
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 func TestLatePurgeOfAGatewayIsUnknownAndKeepsNewerMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		s := &scene{T: t, admin: b.Client()}
+		s := &bindingScene{T: t, admin: b.Client()}
 		s.createTopic()
 		nc := &heldConn{must(b.Dial(t.Context(), "", "")), protocol.OpSubscriptionPurge, make(chan struct{}), make(chan struct{})}
 		c := must(native.Connect(t.Context(), nc, "gateway"))

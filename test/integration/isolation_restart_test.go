@@ -1,4 +1,4 @@
-package isolation
+package integration
 
 import (
 	"context"
@@ -31,7 +31,7 @@ func TestRollingRestartDelaysNothingForLong(t *testing.T) {
 			}
 			return nil
 		}
-		s := start(t, func(o *cluster.Options) { o.Balance = cluster.BalanceAll }, flush)
+		s := startIsolationSite(t, func(o *cluster.Options) { o.Balance = cluster.BalanceAll }, flush)
 		s.create(queues, client.TopicPartitions(partitions))
 		slow.Store(seeded.Active())
 		load := waits.New(t, partitions)
