@@ -224,3 +224,15 @@ func (c *Client) Stats(ctx context.Context) (protocol.Stats, error) {
 	err := c.link.Ask(ctx, protocol.OpStats, "", nil, &m)
 	return m, err
 }
+
+// Backlog measures a topic's backlog as max_backlog counts it, also if the topic has no limit.
+func (c *Client) Backlog(ctx context.Context, topic string) (b protocol.Backlog, err error) {
+	if err := protocol.ValidTopic(topic); err != nil {
+		return b, err
+	}
+	reply, err := c.link.Request(ctx, protocol.OpTopicBacklog, 0, topic, nil)
+	if err == nil {
+		err = b.Decode(reply)
+	}
+	return b, err
+}

@@ -5,15 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/group"
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/internal/netutil"
@@ -29,9 +28,8 @@ type Client struct {
 	// immutable
 	handle
 	peer      *wire.Peer
-	link      *wire.Link                                      // shared by producers and requests
-	onRefused func(topic string, partition uint32, err error) // Hooks.Refused, or nil
-	now       func() time.Time
+	link      *wire.Link // shared by producers and requests
+	producers *producer.Set
 	intercept interceptors
 	jobs      *jobtrack.Tracker
 
@@ -42,10 +40,9 @@ type Client struct {
 	}
 
 	// guarded by mu
-	mu        sync.Mutex
-	producers map[*Producer]struct{}
-	members   map[*group.Member]*Group // those that are running; nil until the first
-	closed    bool
+	mu      sync.Mutex
+	members map[*group.Member]*Group // those that are running; nil until the first
+	closed  bool
 }
 
 // handle names the embedded field, so that it is unexported.
@@ -77,14 +74,14 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 			break
 		}
 	}
-	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), onRefused: cfg.refused, now: cfg.now, intercept: cfg.intercept,
-		producers: make(map[*Producer]struct{})}
+	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), intercept: cfg.intercept}
 	c.jobs = jobtrack.New(jobBroker{c}, c.peer.RequestTimeout, time.Now)
 	if c.link, err = connect(ctx, c.peer, cfg.wait); err != nil {
 		c.peer.Close()
 		return nil, err
 	}
 	c.handle = wire.NewHandle(c.link)
+	c.producers = &producer.Set{Peer: c.peer, Link: c.link, Now: cfg.now, Refused: cfg.refused, Errors: producerErrors{}}
 	return c, nil
 }
 
@@ -145,43 +142,11 @@ func (c *Client) Close() error {
 		return nil
 	}
 	c.closed = true
-	producers := slices.Collect(maps.Keys(c.producers))
 	c.mu.Unlock()
-	now, cancel := context.WithCancel(context.Background())
-	cancel()
-	announcing, stop := context.WithTimeout(context.Background(), closeNoticeWait)
-	defer stop()
-	var errs []error
-	for _, p := range producers {
-		errs = append(errs, p.close(now, announcing))
-	}
+	err := c.producers.Close()
 	c.peer.Close()
 	c.link.Close()
-	return errors.Join(errs...)
-}
-
-// reportRefusal passes a transient refusal to Hooks.Refused. A lost connection is not a refusal.
-func (c *Client) reportRefusal(topic string, partition uint32, err error) {
-	if c.onRefused != nil && !errors.Is(err, wire.ErrDisconnected) {
-		c.onRefused(topic, partition, err)
-	}
-}
-
-// register adds a producer to those that Close closes.
-func (c *Client) register(p *Producer) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return ErrClosed
-	}
-	c.producers[p] = struct{}{}
-	return nil
-}
-
-func (c *Client) unregister(p *Producer) {
-	c.mu.Lock()
-	delete(c.producers, p)
-	c.mu.Unlock()
+	return err
 }
 
 // request is wire.Link.Request without flags.

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/cronwire"
@@ -138,7 +139,7 @@ func (s *Cron) spec() (spec cronwire.Spec, err error) {
 			return spec, err
 		}
 	}
-	headers, err := appendHeaders(nil, s.Headers)
+	headers, err := producer.AppendHeaders(nil, s.Headers)
 	if err != nil {
 		return spec, err
 	}
@@ -166,7 +167,7 @@ func cronInfo(topic string, m *cronwire.Info) CronInfo {
 	if s.HasValue {
 		info.Value = []byte(s.Value)
 	}
-	info.Headers = headerList(protocol.Headers(s.Headers))
+	info.Headers = producer.HeaderList(protocol.Headers(s.Headers))
 	for _, ns := range m.Next {
 		info.Next = append(info.Next, at(ns))
 	}
@@ -230,18 +231,18 @@ func (c *Client) RunCron(ctx context.Context, topic, name string) (Ack, error) {
 	// The broker's choice of partition keeps the message in order with the schedule's occurrences.
 	m := Message{Topic: topic, Partition: Partition(info.Partition), Lane: info.Lane, Key: info.Key, Value: info.Value}
 	m.Headers = append(info.Headers,
-		Header{HeaderCronName, []byte(name)},
-		Header{HeaderCronTime, []byte(c.now().UTC().Format(time.RFC3339))},
-		Header{HeaderCronManual, []byte("true")})
+		Header{Name: HeaderCronName, Value: []byte(name)},
+		Header{Name: HeaderCronTime, Value: []byte(c.producers.Now().UTC().Format(time.RFC3339))},
+		Header{Name: HeaderCronManual, Value: []byte("true")})
 
 	p, err := c.NewProducer(NoTopicCreation(), FailOnBacklog(), Durable(protocol.LevelDurable))
 	if err != nil {
 		return Ack{}, err
 	}
-	p.sendInterceptors = nil // occurrences pass through none, and the job must get the same message
-	ack, err := p.Send(ctx, m)
+	// Occurrences pass through no interceptor, and the job must get the same message.
+	ack, err := p.engine.Send(ctx, m.in())
 	_ = p.Close(ctx) // Send has reported the only message
-	return ack, err
+	return Ack(ack), err
 }
 
 // PauseCron stops a recurring schedule until ResumeCron. Occurrences during the pause never fire, but one that is

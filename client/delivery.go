@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -68,13 +69,33 @@ func (d *Delivery) Ack(ctx context.Context) error {
 	return d.leased.Settle(ctx, protocol.SettleAck, 0, "")
 }
 
+// AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery. It is not a
+// transaction: if it fails in between or the lease was lost, the message is redelivered and the follow-ups are
+// published twice. AckAndSendAtomic does both in one transaction.
+//
+// Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
+func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
+	d.leased.Attempting()
+	handling := HandlerContext(ctx, d.Topic)
+	send := func(list []producer.Message) ([]error, error) { return p.sendFollowUps(handling, list) }
+	if err := p.engine.StoreFollowUps(handling, &d.leased, engineMessages(messages), send); err != nil {
+		return err
+	}
+	for {
+		err := d.Ack(ctx)
+		if !queue.WaitAtLimit(ctx, &d.leased, err) {
+			return err
+		}
+	}
+}
+
 // AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
 // UTF-8 text of at most MaxResultBytes; otherwise nothing is acked.
 func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 	reason, err := protocol.ResultReason(result)
 	if len(result) > protocol.MaxResult {
 		if err = flow.CheckResult(result); err == nil {
-			return d.endWith(ctx, ending{kind: flow.KindResult, result: result}, nil)
+			return d.endWith(ctx, producer.Ending{Kind: flow.KindResult, Result: result}, nil)
 		}
 	}
 	if err != nil {

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/display"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Sentinel errors. Errors from the broker are *protocol.Error and match their protocol.Code, as in
@@ -18,7 +20,7 @@ var (
 
 	// ErrBufferFull is returned when a producer has reached MaxBuffered: immediately with FailWhenFull,
 	// and otherwise after waiting for DeliveryTimeout.
-	ErrBufferFull = errors.New("client: producer buffer is full")
+	ErrBufferFull = producer.ErrBufferFull
 
 	// ErrTopicDiffers is returned by CreateTopic with ifMissing when the topic exists with
 	// another value of a setting that was asked for.
@@ -38,13 +40,85 @@ var (
 //
 // It matches protocol.UnknownOutcome if the message was sent without a response, so the broker may have
 // stored it. It matches protocol.Timeout if the delivery timeout expired before it was sent; it never will
-// be. It wraps both Reason and Last. Its fields are:
-//
-//	Topic, Partition  where the message was to be stored
-//	Sent              true if the outcome is unknown, false if it was certainly not stored
-//	Reason            why waiting ended, such as the context's error or ErrClosed
-//	Last              the last broker or connection error before that, or nil
-type DeliveryError = wire.DeliveryError
+// be. It wraps both Reason and Last.
+type DeliveryError struct {
+	Topic     string
+	Partition uint32
+	Sent      bool  // true if the outcome is unknown, false if the message was certainly not stored
+	Reason    error // why waiting ended, such as the context's error or ErrClosed
+	Last      error // the last error of the broker or the connection before that, or nil
+}
+
+// Error states whether the message was sent, and then the reason.
+func (e *DeliveryError) Error() string {
+	what := "message not sent"
+	if e.Sent {
+		what = "outcome unknown, message was sent"
+	}
+	s := fmt.Sprintf("client: %s/%d: %s: %v", e.Topic, e.Partition, what, e.Reason)
+	if e.Last != nil {
+		s += fmt.Sprintf(" (last: %v)", e.Last)
+	}
+	return s
+}
+
+// Is matches protocol.UnknownOutcome and protocol.Timeout.
+func (e *DeliveryError) Is(target error) bool {
+	code, ok := target.(protocol.Code)
+	if !ok {
+		return false
+	}
+	return e.Sent && code == protocol.UnknownOutcome || !e.Sent && code == protocol.Timeout && errors.Is(e.Reason, producer.ErrDeadline)
+}
+
+// Unwrap returns Reason and Last. For a sent message it omits Last, so that an unknown outcome does not match the code
+// of an earlier refusal.
+func (e *DeliveryError) Unwrap() []error {
+	if e.Last == nil || e.Sent {
+		return []error{e.Reason}
+	}
+	return []error{e.Reason, e.Last}
+}
+
+// IDConflictError reports that a message was not stored, because its partition has one with the same ID that was
+// cancelled, or that has another key, value or headers. It matches protocol.IDConflict.
+type IDConflictError struct {
+	ID    string // the message ID that was used twice
+	First Ack    // where the earlier message is
+}
+
+// Error names the ID and the earlier message.
+func (e *IDConflictError) Error() string { return "client: " + e.Unwrap().Error() }
+
+// Unwrap returns the refusal as a *protocol.Error.
+func (e *IDConflictError) Unwrap() error {
+	state, hint := "has another key, value or headers", "give each message its own ID"
+	if e.First.Cancelled {
+		state, hint = "was cancelled", "use another ID"
+	}
+	if e.First.Cancelled && e.First.Scheduled() { // the answer does not say whether it became due first
+		hint += fmt.Sprintf("; or, if it was cancelled before it was due, free the ID: millrace delay cancel --free-id %v", e.First)
+	}
+	return &protocol.Error{Code: protocol.IDConflict, Hint: hint,
+		Detail: fmt.Sprintf("ID %q was already used for %v, which %s", e.ID, e.First, state)}
+}
+
+// producerErrors implements producer.Errors with the types that applications know.
+type producerErrors struct{}
+
+func (producerErrors) Delivery(f producer.Failure) error { return (*DeliveryError)(&f) }
+
+func (producerErrors) AsDelivery(err error) (*producer.Failure, bool) {
+	e, ok := errors.AsType[*DeliveryError](err)
+	return (*producer.Failure)(e), ok
+}
+
+func (producerErrors) Conflict(id string, first producer.Ack) error {
+	return &IDConflictError{ID: id, First: Ack(first)}
+}
+
+// IsBacklogFull reports whether a message was not stored because its partition had reached max_backlog.
+func IsBacklogFull(err error) bool { return producer.IsBacklogFull(err) }
 
 // UndeliveredError counts a producer's messages that were not acknowledged. Close and Flush count those
 // that failed without a callback, and Close also those still pending. Its fields are:
@@ -53,7 +127,7 @@ type DeliveryError = wire.DeliveryError
 //	Unknown  sent without a response
 //	Refused  refused by the broker
 //	First    the error of the first of them
-type UndeliveredError = wire.UndeliveredError
+type UndeliveredError = producer.UndeliveredError
 
 // SettleError reports that settling a delivery failed or has an unknown outcome.
 //

@@ -8,13 +8,13 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
-	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // The limits of flows.
@@ -58,14 +58,26 @@ func (d *Delivery) Then(ctx context.Context, next ...Message) error {
 
 // ThenIn is Then for a last successor in another topic, where the handle follows the named queue.
 func (d *Delivery) ThenIn(ctx context.Context, queue string, next ...Message) error {
-	return d.endWith(ctx, ending{kind: flow.KindThen, queue: queue}, next)
+	return d.endWith(ctx, producer.Ending{Kind: flow.KindThen, Queue: queue}, next)
 }
 
 // Batch acks the job and stores up to MaxParts parts, as Then does. When the last part has ended, the broker adds
 // the callback to the queue, which reads their outcomes with Parts. If a part has failed, the callback becomes a dead
 // letter instead; see Message.AllowingFailedParts. The job's handle follows the callback. Its errors are those of Then.
 func (d *Delivery) Batch(ctx context.Context, parts []Message, callback Message) error {
-	return d.endWith(ctx, ending{kind: flow.KindBatch}, append(slices.Clip(parts), callback))
+	return d.endWith(ctx, producer.Ending{Kind: flow.KindBatch}, append(slices.Clip(parts), callback))
+}
+
+// Emit acks the job and publishes events, exactly once and only with this ack:
+//
+//	return d.Emit(ctx, client.Message{Key: d.Key, Value: shipped, Headers: headers})
+//
+// An event without a Topic goes to the job's topic. Unlike a successor of Then, it reaches every queue whose filter
+// wants it. The job's own queue may get it only if its filter lists the event's value without a wildcard.
+//
+// Errors: those of AckAndSendAtomic; protocol.BadRequest if the job's queue would get an event in another way.
+func (d *Delivery) Emit(ctx context.Context, events ...Message) error {
+	return d.endWith(ctx, producer.Ending{Events: true}, events)
 }
 
 // Parts is Queue.Parts for the batch whose callback this is.
@@ -77,31 +89,19 @@ func (d *Delivery) Parts(ctx context.Context) iter.Seq2[JobStatus, error] {
 // may be called often: the latest text is sent about once a second.
 func (d *Delivery) Progress(text string) { d.leased.Report(text) }
 
-// ending describes an ack that needs a transaction, because it stores something too: successors, a batch, events or a
-// large result. The transaction's messages are the successors or events, or the parts and then the callback.
-type ending struct {
-	kind   flow.Kind
-	queue  string // of the last successor
-	result string
-	events bool      // see flow.Plan.Events
-	plan   flow.Plan // set by encodeEnding
-}
-
 // endWith acks the job and stores the messages in steps in one transaction. It implements Then, Batch, Emit and the ack
 // with a large result, and e says which. A message without a topic goes to the job's topic.
-func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error {
+func (d *Delivery) endWith(ctx context.Context, e producer.Ending, steps []Message) error {
 	p, err := d.from.c.flowProducer()
 	if err != nil {
 		queue.FailedWith(&d.leased, err)
 		return err
 	}
-	steps = slices.Clone(steps)
-	for i := range steps {
-		if steps[i].Topic == "" {
-			steps[i].Topic = d.Topic
-		}
+	t := newAtomic(d.Topic, d.Partition, steps)
+	t.Ending = &e
+	for i := range t.Messages {
+		t.Messages[i].Topic = cmp.Or(t.Messages[i].Topic, d.Topic)
 	}
-	t := &transaction{topic: d.Topic, partition: d.Partition, messages: steps, ending: &e}
 	return p.transactWithAcks(ctx, t, []*queue.Delivery{&d.leased})
 }
 
@@ -111,49 +111,6 @@ func (c *Client) flowProducer() (*Producer, error) {
 	// A flow that is refused must leave no topic behind.
 	c.flows.once.Do(func() { c.flows.producer, c.flows.err = c.NewProducer(NoTopicCreation()) })
 	return c.flows.producer, c.flows.err
-}
-
-// encodeEnding is encode for a transaction that ends a job. It turns the messages into the steps of a flow.Plan, which
-// adds what the broker needs to link them to the job.
-func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Request) ([]byte, error) {
-	steps := make([]flow.Step, len(t.messages))
-	for i := range t.messages {
-		m := &t.messages[i]
-		if m.Partition.n != 0 {
-			return nil, flow.Refusal("a step of a flow or an event cannot name its partition")
-		}
-		headers, err := appendHeaders(nil, m.Headers)
-		if err != nil {
-			return nil, err
-		}
-		steps[i] = flow.Step{Topic: m.Topic, Prelude: t.routed[i].prelude, Key: m.Key, Value: m.Value, Headers: headers}
-	}
-	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps, Events: t.ending.events}
-	if plan.Events { // a handler's events may go to its own topic although that is full
-		r.Emitted = true
-	}
-	if last := len(steps) - 1; plan.Kind == flow.KindBatch { // the last message of a batch is its callback
-		plan.Steps, plan.Callback = steps[:last], steps[last]
-	} else if last >= 0 {
-		steps[last].Queue = t.ending.queue
-	}
-	t.ending.plan = plan
-	turn := p.transactor.turn.Add(1) // messages without a key go to the next partition with each transaction
-	route := func(topic string, key []byte) (uint32, error) {
-		meta, err := p.metadataOf(ctx, topic)
-		switch {
-		case err != nil:
-			return 0, err
-		case key != nil:
-			return p.cfg.partitionOf(meta.keyHash, key, meta.partitions), nil
-		}
-		return meta.led.InTurn(turn, meta.partitions), nil
-	}
-	limit := func(topic string) (uint32, error) {
-		meta, err := p.metadataOf(ctx, topic)
-		return meta.maxMessage, err
-	}
-	return t.ending.plan.Encode(r, t.topic, route, limit)
 }
 
 // Parts yields the parts of a batch in their order, with their results. The job is the batch's callback, or else the

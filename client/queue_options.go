@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
@@ -329,7 +330,7 @@ func QueuePartition(n uint32) QueueOption {
 	return func(c *queue.Config) error {
 		c.Partition, c.One = n, true
 		if n >= protocol.MaxPartitions {
-			return badPartition("QueuePartition", n)
+			return producer.BadPartition("QueuePartition", n)
 		}
 		return nil
 	}

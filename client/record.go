@@ -3,6 +3,7 @@ package client
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -27,7 +28,7 @@ func (r *Record) Clone() *Record { return (*Record)((*wire.Record)(r).Clone()) }
 func (r *Record) Time() time.Time { return (*wire.Record)(r).Time() }
 
 // HeaderList returns the headers in the form that Message takes. The values share the record's bytes.
-func (r *Record) HeaderList() []Header { return headerList(r.Headers) }
+func (r *Record) HeaderList() []Header { return producer.HeaderList(r.Headers) }
 
 // Forward returns a message for topic with the record's key, value, headers and priority. It shares the
 // record's bytes, which a producer copies.
@@ -35,10 +36,8 @@ func (r *Record) Forward(topic string) Message {
 	return Message{Topic: topic, Lane: r.Lane, Key: r.Key, Value: r.Value, Headers: r.HeaderList()}
 }
 
-// headerList decodes a record's headers into the form that Message takes. The values share the encoded bytes.
-func headerList(encoded protocol.Headers) (list []Header) {
-	for name, value, rest, ok := encoded.Next(); ok; name, value, rest, ok = rest.Next() {
-		list = append(list, Header{string(name), value})
-	}
-	return list
+// MessageID returns the Message.ID with which the record was published, or "".
+func (r *Record) MessageID() string {
+	id, _ := r.Headers.Get(protocol.IDHeader)
+	return string(id)
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -92,7 +93,7 @@ func (c *Client) FireScheduled(ctx context.Context, topic string, partition uint
 // MoveScheduled reschedules a delayed message, at most protocol.MaxDelay ahead; a past time means now. The
 // ticket stays the same. It returns false if the message was no longer waiting.
 func (c *Client) MoveScheduled(ctx context.Context, topic string, partition uint32, index uint64, due time.Time) (bool, error) {
-	if err := checkDelay(due.Round(0).Sub(c.now().Round(0))); err != nil {
+	if err := producer.CheckDelay(due.Round(0).Sub(c.producers.Now().Round(0))); err != nil {
 		return false, err
 	}
 	return c.reschedule(ctx, protocol.OpScheduleMove, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index, Due: unixNanos(due)})

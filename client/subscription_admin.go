@@ -132,3 +132,22 @@ func (c *Client) askTopic(ctx context.Context, op protocol.Opcode, topic string,
 	}
 	return c.link.Ask(ctx, op, topic, ask, answer)
 }
+
+// PauseSubscription stops the leasing of a subscription's messages until ResumeSubscription. DescribeSubscription
+// reports it in Spec.Settings.Paused.
+func (c *Client) PauseSubscription(ctx context.Context, topic, name string) error {
+	return c.setPaused(ctx, protocol.OpSubscriptionPause, topic, name)
+}
+
+// ResumeSubscription ends a pause. It does nothing if the subscription is not paused.
+func (c *Client) ResumeSubscription(ctx context.Context, topic, name string) error {
+	return c.setPaused(ctx, protocol.OpSubscriptionResume, topic, name)
+}
+
+// setPaused implements PauseSubscription and ResumeSubscription; op says which.
+func (c *Client) setPaused(ctx context.Context, op protocol.Opcode, topic, name string) error {
+	if err := errors.Join(protocol.ValidTopic(topic), protocol.ValidGroup(name)); err != nil {
+		return err
+	}
+	return c.link.Ask(ctx, op, topic, &protocol.SubscriptionName{Name: name}, nil)
+}

@@ -213,3 +213,29 @@ func (c *Client) warnOfNanoseconds(topic string, list protocol.TopicSettings) {
 		}
 	}
 }
+
+// TopicIDWindow sets how long each partition remembers a Message.ID; 0 turns the check off.
+func TopicIDWindow(d time.Duration) TopicOption { return topicDuration(protocol.SettingIDWindow, d) }
+
+// TopicMaxIDs limits the message IDs that each partition remembers; see docs/reference/producers.md.
+func TopicMaxIDs(n int) TopicOption { return topicCount(protocol.SettingMaxIDs, int64(n)) }
+
+// TopicKeyHash sets the hash by which every interface chooses the partition of a key. Changing it moves keys to other
+// partitions.
+//
+// [KeyHash] overrides it for one producer.
+func TopicKeyHash(h protocol.KeyHash) TopicOption {
+	return topicValue(protocol.SettingKeyHash, uint64(h))
+}
+
+// TopicMaxBacklog limits the messages that wait for the topic's slowest subscription or group; 0 means no limit.
+// Producers wait at the limit.
+func TopicMaxBacklog(messages int64) TopicOption {
+	return topicCount(protocol.SettingMaxBacklog, messages)
+}
+
+// TopicReplicaAck sets which replicas must hold a message before a cluster acknowledges it. With
+// protocol.ReplicaAckLeader an unplanned change of leader can lose acknowledged messages; see OnLostSuffix.
+func TopicReplicaAck(a protocol.ReplicaAck) TopicOption {
+	return topicValue(protocol.SettingReplicaAck, uint64(a))
+}

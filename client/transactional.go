@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
@@ -15,7 +15,7 @@ import (
 var (
 	// ErrProducerFenced means that a newer TransactionalProducer has taken over the transactional ID. The old one can only
 	// be closed. It matches protocol.Fenced.
-	ErrProducerFenced = fmt.Errorf("client: a newer producer has the transactional ID: %w", protocol.Fenced)
+	ErrProducerFenced = producer.ErrProducerFenced
 
 	// ErrTransactionAborted means that none of a transaction's messages and offsets have taken effect, or ever will. It is
 	// wrapped together with the cause.
@@ -32,7 +32,7 @@ const defaultTransactionTimeout = time.Minute
 // TransactionalProducer. The default is 1 minute.
 func TransactionTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
-		c.transactionTimeout = d
+		c.TransactionTimeout = d
 		return txn.CheckTimeout(d)
 	}
 }
@@ -76,11 +76,11 @@ func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts .
 	if err = errors.Join(err, txn.ValidID(id)); err != nil {
 		return nil, err
 	}
-	if cfg.name != "" || !cfg.numbered {
+	if cfg.Name != "" || !cfg.Numbered() {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional producer cannot have the options ProducerName, Unnumbered and NoRetry"}
 	}
-	cfg.transactional, cfg.level = true, protocol.LevelDurable
-	cfg.transactionTimeout = cmp.Or(cfg.transactionTimeout, defaultTransactionTimeout)
+	cfg.Transactional, cfg.Level = true, protocol.LevelDurable
+	cfg.TransactionTimeout = cmp.Or(cfg.TransactionTimeout, defaultTransactionTimeout)
 	p := &TransactionalProducer{c: c, id: id, cfg: cfg, turn: make(chan struct{}, 1)}
 	if p.sender, err = c.newProducer(cfg); err != nil {
 		return nil, err
@@ -95,25 +95,12 @@ func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts .
 // processes with the transactional ID. Later calls name the producer's current epoch, and do not take the ID back from
 // a successor.
 func (p *TransactionalProducer) initialize(ctx context.Context) error {
-	m := txn.Init{Timeout: p.cfg.transactionTimeout, Instance: randomProducerID(), Producer: p.producer}
-	reply, _, err := p.sender.callCoordinator(ctx, protocol.OpTxnInit, p.id, m.AppendTo(nil))
+	m := txn.Init{Timeout: p.cfg.TransactionTimeout, Instance: producer.RandomID(), Producer: p.producer}
+	reply, _, err := p.sender.engine.CallCoordinator(ctx, protocol.OpTxnInit, p.id, m.AppendTo(nil))
 	if err != nil {
 		return err
 	}
 	return p.producer.Decode(reply)
-}
-
-// callCoordinator sends a request until it has an answer, or DeliveryTimeout has passed. unknown reports that an
-// attempt may have taken effect although the call has failed.
-func (p *Producer) callCoordinator(ctx context.Context, op protocol.Opcode, id string, args []byte) (reply []byte, unknown bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeout)
-	defer cancel()
-	unknown, err = p.retry(ctx, nil, func(c *wire.Conn) (k *wire.Call, err error) {
-		k = c.Start(wire.NewCall(), op, 0, id, args)
-		reply, _, err = k.Wait(ctx)
-		return k, err
-	})
-	return reply, unknown, err
 }
 
 // takeTurn locks the producer for one call of Begin, Commit, Abort or Close. The lock is a channel, so that the wait
@@ -146,7 +133,7 @@ func (p *TransactionalProducer) Begin(ctx context.Context) (*Transaction, error)
 	if err := p.completeLast(ctx); err != nil {
 		return nil, err
 	}
-	if p.sender.isClosing() { // an abort has discarded it
+	if p.sender.engine.IsClosing() { // an abort has discarded it
 		sender, err := p.c.newProducer(p.cfg)
 		if err != nil {
 			return nil, err
@@ -177,7 +164,7 @@ func (p *TransactionalProducer) completeLast(ctx context.Context) error {
 // coordinator.
 func (p *TransactionalProducer) end(ctx context.Context, commit bool) (unknown bool, err error) {
 	m := txn.EndRequest{Producer: p.producer, Commit: commit, RaiseEpoch: true}
-	reply, unknown, err := p.sender.callCoordinator(ctx, protocol.OpTxnEnd, p.id, m.AppendTo(nil))
+	reply, unknown, err := p.sender.engine.CallCoordinator(ctx, protocol.OpTxnEnd, p.id, m.AppendTo(nil))
 	if err != nil {
 		unknown = unknown || errors.Is(err, protocol.Internal) || errors.Is(err, protocol.StorageFailed)
 		return unknown, p.noteFenced(err)
@@ -192,17 +179,8 @@ func (p *TransactionalProducer) end(ctx context.Context, commit bool) (unknown b
 
 // noteFenced ends the producer if the coordinator has refused it with FENCED, and returns the error to report.
 func (p *TransactionalProducer) noteFenced(err error) error {
-	if err = asProducerFenced(err); errors.Is(err, ErrProducerFenced) {
+	if err = producer.AsProducerFenced(err); errors.Is(err, ErrProducerFenced) {
 		p.ended = err
-	}
-	return err
-}
-
-// asProducerFenced wraps a coordinator's FENCED in ErrProducerFenced, because from a coordinator that code means that a
-// newer producer has the transactional ID.
-func asProducerFenced(err error) error {
-	if errors.Is(err, protocol.Fenced) && !errors.Is(err, ErrProducerFenced) {
-		return fmt.Errorf("%w (%w)", ErrProducerFenced, err)
 	}
 	return err
 }
@@ -237,13 +215,6 @@ func (p *TransactionalProducer) Close(ctx context.Context) error {
 		err = p.completeLast(ctx)
 	}
 	p.ended = ErrClosed
-	p.sender.discard(ErrClosed)
+	p.sender.engine.Discard(ErrClosed)
 	return err
-}
-
-// discard closes a transactional producer's sender, and fails the messages that it still has with cause.
-func (p *Producer) discard(cause error) {
-	now, cancel := context.WithCancelCause(context.Background())
-	cancel(cause)
-	_ = p.Close(now) // it counts those messages, whose transaction is aborted
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/group"
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -20,19 +21,13 @@ import (
 // concurrent use.
 type Transaction struct {
 	// immutable
-	p        *TransactionalProducer
-	sender   *Producer
-	producer txn.Producer
-	ctx      context.Context // of its TXN_ADD requests; ends with the transaction
-	cancel   context.CancelFunc
+	p      *TransactionalProducer
+	sender *Producer
+	shared producer.Transaction // with the sender
+	cancel context.CancelFunc   // ends shared.Context
 
-	started atomic.Bool   // the coordinator may know of it
-	closed  atomic.Bool   // Commit or Abort was called; set under mu
-	sent    atomic.Uint64 // calls of Send and Async
-
-	// guarded by sender.mu
-	used    []*pipeline // the pipelines that have asked to join the transaction
-	waiting []*pipeline // the pipelines for which no TXN_ADD has been sent yet
+	closed atomic.Bool   // Commit or Abort was called; set under mu
+	sent   atomic.Uint64 // calls of Send and Async
 
 	// guarded by TransactionalProducer.turn
 	inDoubt bool  // a commit got no answer
@@ -53,10 +48,11 @@ type groupPartition struct {
 }
 
 func newTransaction(p *TransactionalProducer) *Transaction {
-	t := &Transaction{p: p, sender: p.sender, producer: p.producer, quiet: make(chan struct{}),
+	t := &Transaction{p: p, sender: p.sender, quiet: make(chan struct{}),
 		offsets: map[groupPartition]uint64{}, inputs: map[groupPartition]*group.Input{}}
-	t.ctx, t.cancel = context.WithCancel(context.Background())
-	t.sender.begin(t)
+	ctx, cancel := context.WithCancel(context.Background())
+	t.shared, t.cancel = producer.Transaction{ID: p.id, Producer: p.producer, Context: ctx, Fail: t.fail}, cancel
+	t.sender.engine.Begin(&t.shared)
 	return t
 }
 
@@ -244,7 +240,7 @@ func (t *Transaction) prepare(ctx context.Context) error {
 	if len(t.offsets)+len(t.inputs) > 0 {
 		storing.Go(func() { t.fail(t.storeOffsets(ctx)) })
 	}
-	t.fail(t.sender.drain(ctx))
+	t.fail(t.sender.engine.Drain(ctx))
 	storing.Wait()
 	return t.failed()
 }
@@ -278,9 +274,9 @@ func (t *Transaction) storeOffsets(ctx context.Context) error {
 	}
 	for name, offsets := range byGroup {
 		for items := range slices.Chunk(offsets, txn.MaxItems) {
-			t.started.Store(true) // the coordinator may now know the transaction, so it must be told the outcome
-			m := txn.Offsets{Producer: t.producer, Group: name, Items: items}
-			_, _, err := t.sender.callCoordinator(ctx, protocol.OpTxnOffsets, t.p.id, m.AppendTo(nil))
+			t.shared.Started.Store(true) // the coordinator may now know the transaction, so it must be told the outcome
+			m := txn.Offsets{Producer: t.shared.Producer, Group: name, Items: items}
+			_, _, err := t.sender.engine.CallCoordinator(ctx, protocol.OpTxnOffsets, t.p.id, m.AppendTo(nil))
 			// FENCED is taken to mean that a consumed partition has a new owner. If the producer itself is fenced, the
 			// abort finds that out.
 			if errors.Is(err, protocol.Fenced) && len(t.inputs) > 0 {
@@ -300,7 +296,7 @@ func (t *Transaction) decide(ctx context.Context) error {
 	var unknown bool
 	var err error
 	// Ask only if the transaction has started, because the coordinator has never heard of an empty one.
-	if t.started.Load() {
+	if t.shared.Started.Load() {
 		unknown, err = t.p.end(ctx, true)
 	}
 	// Only this refusal shows that no earlier attempt has committed. After FENCED, one may have.
@@ -343,9 +339,9 @@ func (t *Transaction) discard(cause error) {
 	t.close()
 	t.cancel()
 	t.inDoubt, t.result = false, &abortedError{cause}
-	t.sender.discard(ErrTransactionAborted) // the next transaction gets a new one, which no late answer can confuse
+	t.sender.engine.Discard(ErrTransactionAborted) // the next transaction gets a new one, which no late answer can confuse
 	// The coordinator answers an abort when earlier commits have taken effect, so that the program can read its offsets.
-	t.p.owesAbort = t.started.Load() || t.p.committed
+	t.p.owesAbort = t.shared.Started.Load() || t.p.committed
 	for _, in := range t.inputs {
 		in.Aborted()
 	}

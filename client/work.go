@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -97,4 +98,22 @@ func workError(left []*queue.Delivery, err error) error {
 		err = errors.Join(err, unfinished)
 	}
 	return err
+}
+
+// HandlerContext marks a context as that of code which handles a message of the topic, so that what it publishes there
+// is accepted beyond max_backlog. The context of a handler of Queue.Work has the mark already. See
+// docs/reference/producers.md.
+func HandlerContext(ctx context.Context, topic string) context.Context {
+	return producer.HandlerContext(ctx, topic)
+}
+
+// noteFullTopic examines the error that a job's handler returned. If the handler could not publish to its own topic
+// because of max_backlog, the job is not at fault. noteFullTopic records that cause, so that the job does not lose an
+// attempt.
+func (d *Delivery) noteFullTopic(err error) {
+	if failed, ok := errors.AsType[*DeliveryError](err); ok && failed.Topic == d.Topic && IsBacklogFull(failed.Last) {
+		queue.FailedWith(&d.leased, failed.Last)
+	} else if refused, ok := errors.AsType[*producer.FullTopicError](err); ok && refused.Topic == d.Topic {
+		queue.FailedWith(&d.leased, refused)
+	}
 }

@@ -15,7 +15,7 @@ var readsErrorText = []string{
 	"protocol/queue.go", "gateway/internal/kafka/group_call.go",
 	// These only reword an error, or avoid a repeated word. Packages flag and json have no types for those errors.
 	"cmd/millrace/cli/flags.go", "gateway/cmd/millrace-gateway/main.go", "client/recordjson/read.go",
-	"client/redrive.go", "client/internal/queue/limited.go", "cmd/millrace/serve/commands.go", "protocol/errors.go",
+	"client/internal/redrive/stats.go", "client/internal/queue/limited.go", "cmd/millrace/serve/commands.go", "protocol/errors.go",
 	"broker/auth/permission/hint.go",
 }
 

@@ -6,9 +6,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// DefaultCredit is the default of Config.Credit.
+const DefaultCredit = 8 << 20
+
 // NewConfig applies options to the defaults of a read.
 func NewConfig[Option ~func(*Config) error](topic string, opts []Option) (*Config, error) {
-	c := &Config{Topic: topic, From: protocol.Start, Credit: 8 << 20}
+	c := &Config{Topic: topic, From: protocol.Start, Credit: DefaultCredit}
 	var errs []error
 	for _, o := range opts {
 		errs = append(errs, o(c))
