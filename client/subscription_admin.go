@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -150,4 +151,96 @@ func (c *Client) setPaused(ctx context.Context, op protocol.Opcode, topic, name 
 		return err
 	}
 	return c.link.Ask(ctx, op, topic, &protocol.SubscriptionName{Name: name}, nil)
+}
+
+// PurgeSubscription durably discards a subscription's ready, leased and retrying messages, and returns their number.
+// They get no dead letter. If a partition fails, the number is that of the others. See docs/reference/queues.md.
+func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (purged uint64, err error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return 0, err
+	}
+	items, err := c.cleanup(ctx, protocol.OpSubscriptionPurge, 0, topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: name})
+	for _, it := range items {
+		purged += it.Records
+	}
+	partitions := len(items)
+	if failed := rpc.FailedItems(items); len(failed) > 0 {
+		reason := (&protocol.Error{Code: failed[0].Status}).Text()
+		e := &protocol.Error{Code: failed[0].Status, Hint: "repeat it to purge the rest",
+			Detail: fmt.Sprintf("the purge of %s of %s failed in %d of %s, first in partition %d (%s); %s purged",
+				name, topic, len(failed), display.Count(partitions, "partition"), failed[0].Partition, reason, display.Count(purged, "message"))}
+		if e.Code == protocol.UnknownSubscription && len(failed) == partitions {
+			e.Detail, e.Hint = fmt.Sprintf("topic %s has no queue %q", topic, name), ""
+		}
+		err = e
+	}
+	return purged, err
+}
+
+// FilterBacklog discards the ready and retrying jobs that do not match a queue's filter, and returns their number. With
+// dryRun it only counts them. See docs/reference/filters.md for when it is needed.
+func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
+	if err := protocol.ValidGroup(name); err != nil {
+		return 0, err
+	}
+	var flags uint16
+	if dryRun {
+		flags = protocol.CleanupPreview
+	}
+	items, err := c.cleanup(ctx, protocol.OpBacklogFilter, flags, topic, &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: name})
+	for _, it := range items {
+		filtered += it.Records
+	}
+	// Describe the first partition that failed.
+	if failed := rpc.FailedItems(items); len(failed) > 0 {
+		e := &protocol.Error{Code: failed[0].Status}
+		switch e.Code {
+		case protocol.UnknownSubscription:
+			e.Detail = fmt.Sprintf("topic %s has no queue %q", topic, name)
+		case protocol.BadRequest:
+			e.Detail, e.Hint = fmt.Sprintf("queue %s of %s has no filter", name, topic), "give it one first"
+		default:
+			e.Detail = fmt.Sprintf("filtering the backlog of %s of %s failed in %d of %s, first in partition %d",
+				name, topic, len(failed), display.Count(len(items), "partition"), failed[0].Partition)
+			e.Hint = "repeat it to filter the rest"
+		}
+		err = e
+	}
+	return filtered, err
+}
+
+// Trace yields the events of messages in m.Partition, in order for each message. A search by key or header covers
+// m.From up to m.To, whose zero value is the end. An error is yielded last.
+func (c *Client) Trace(ctx context.Context, topic string, m protocol.Trace) iter.Seq2[protocol.TraceEvent, error] {
+	return func(yield func(protocol.TraceEvent, error) bool) {
+		search := m.Kind == protocol.TraceKey || m.Kind == protocol.TraceHeader
+		ask := m // each loop over the iterator begins at m.From
+		if ask.To == (protocol.Position{}) {
+			ask.To = protocol.End
+		}
+		page, previousNext := protocol.TraceReply{More: true}, uint64(0)
+		for first := true; page.More; first = false {
+			err := c.askTopic(ctx, protocol.OpTrace, topic, &ask, &page)
+			if err == nil && page.More && search && !first && page.Next <= previousNext {
+				err = pagingStuck(protocol.OpTrace)
+			}
+			if err != nil {
+				yield(protocol.TraceEvent{}, err)
+				return
+			}
+			for i := range page.Events {
+				if !yield(page.Events[i], nil) {
+					return
+				}
+			}
+			// Only a search can be continued with another request.
+			if page.More && !search {
+				left := protocol.Address{Topic: topic, Partition: m.Partition, Offset: page.Next}
+				yield(protocol.TraceEvent{}, &protocol.Error{Code: protocol.TooLarge, Detail: "too many messages for one response; the next is " + left.String()})
+				return
+			}
+			previousNext = page.Next
+			ask.From = protocol.At(page.Next)
+		}
+	}
 }
