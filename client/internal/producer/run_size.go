@@ -35,9 +35,9 @@ const (
 type runSizer struct {
 	extra int // batches that a run may have in addition to the first
 
-	roundStart int64
-	peak       int  // the most bytes that were queued or in flight at an ACK of this round
-	limited    bool // the window was full at one of them
+	roundStart    int64
+	peak          int  // the most bytes that were queued or in flight at an ACK of this round
+	windowWasFull bool // at one of them
 
 	baseLatency int64 // the least since measuredAt
 	measuredAt  int64 // 0 = never
@@ -49,7 +49,7 @@ type runSample struct {
 	sentAt, ackedAt int64
 	alone           bool // nothing else was in flight when the run was sent
 	pending         int  // bytes that were queued or in flight at the ACK, including the run
-	limited         bool // the window was full until the ACK
+	windowWasFull   bool // until the ACK
 }
 
 // observe records an ACK, and adjusts the size of runs once in each round. Runs double while the window limits
@@ -64,7 +64,7 @@ func (s *runSizer) observe(cfg *Config, window int, sample runSample) {
 	}
 	s.baseLatency = min(s.baseLatency, latency)
 	s.peak = max(s.peak, sample.pending)
-	s.limited = s.limited || sample.limited
+	s.windowWasFull = s.windowWasFull || sample.windowWasFull
 	if sample.sentAt < s.roundStart { // the run does not show the effect of the last change yet
 		return
 	}
@@ -76,33 +76,46 @@ func (s *runSizer) observe(cfg *Config, window int, sample runSample) {
 	switch {
 	case tooSlow, latency*100 > s.baseLatency*shrinkPercent:
 		batches = max(1, batches/2)
-	case !s.limited: // the application or the socket sets the pace
+	case !s.windowWasFull: // the application or the socket sets the pace
 		batches = max(1, batches-1)
 	case latency*100 <= s.baseLatency*growPercent && s.baseLatency >= int64(fastAck):
 		batches *= 2
 	}
 	s.extra = min(batches, needed) - 1
 	// Let the window empty, so that one run measures the base latency alone.
-	s.draining = outdated && s.limited && batches < needed
-	s.roundStart, s.peak, s.limited = sample.ackedAt, 0, false
+	s.draining = outdated && s.windowWasFull && batches < needed
+	s.roundStart, s.peak, s.windowWasFull = sample.ackedAt, 0, false
 }
 
-// resizeRuns feeds the ACK of r, which has left inFlight, to the sizer that decides how large later runs may be. Runs
-// keep their usual size with durability none, which gives no latency to measure, on a topic with max_backlog, and for a
-// while after the broker has throttled a large run. The caller holds mu.
+// resizeRuns uses the ACK of r to choose the size of later runs. r is no longer in inFlight. The caller holds mu.
 func (l *pipeline) resizeRuns(r *produceRun, now int64) {
-	// A partition below its share of max_backlog accepts a whole run, and may exceed that share only by a batch.
-	if r.Level == protocol.LevelNone || l.topic.hasBacklogLimit.Load() || now < l.p.smallRunsUntil {
-		l.sizer = runSizer{}
+	if !l.runsMayGrow(r, now) {
+		l.sizer = runSizer{} // back to the usual size
 		return
 	}
-	sample := runSample{sentAt: r.sentAt, ackedAt: now, alone: r.alone, pending: l.queued + r.bytes}
+	unacknowledged := l.queued + r.bytes
 	for _, other := range l.inFlight.All() {
-		sample.pending += other.bytes
+		unacknowledged += other.bytes
 	}
-	freePlaces := l.window() - l.inFlight.Len() - 1
-	sample.limited = r.IDs || freePlaces <= 1 // see windowFull
+	// The window was full if at most one more run had fitted, because large runs leave one place unused; see windowFull.
+	// A run with message IDs fills the window by itself.
+	runsInFlight := l.inFlight.Len() + 1 // including r
+	windowWasFull := r.IDs || runsInFlight >= l.window()-1
+	sample := runSample{sentAt: r.sentAt, ackedAt: now, alone: r.alone, pending: unacknowledged, windowWasFull: windowWasFull}
 	l.sizer.observe(&l.p.cfg, l.window(), sample)
+}
+
+// runsMayGrow reports whether the runs after r may exceed the usual size. The caller holds mu.
+func (l *pipeline) runsMayGrow(r *produceRun, now int64) bool {
+	switch {
+	case r.Level == protocol.LevelNone: // the broker sends no ACK, so there is no latency to measure
+		return false
+	case l.topic.hasBacklogLimit.Load(): // the broker accepts a run whole, so a large one would overshoot max_backlog
+		return false
+	case now < l.p.smallRunsUntil: // the broker has recently lacked the memory for a large run
+		return false
+	}
+	return true
 }
 
 // usualRunBytes returns the limit of a run that has b, unless runs have grown. The caller holds mu.
