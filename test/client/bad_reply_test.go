@@ -38,6 +38,7 @@ func TestRequestFailsOnATruncatedResponse(t *testing.T) {
 			r := startConsuming(t, s, queue(t, c, opts...))
 			conn := s.Greet()
 			conn.Reply(conn.Request(protocol.OpOpen), truncatedReply{})
+			conn.ExpectEnd()
 			require.ErrorIs(t, r.fails(t), protocol.BadRequest)
 		})
 	}

@@ -206,7 +206,7 @@ func TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition(t *testing.T) {
 		var stored atomic.Uint64
 		stored.Store(1)
 		load := func(_ context.Context, _ string, _ uint32, key string) (uint64, error) {
-			if key != "g/t/0/0000000000000000" {
+			if key != "g/t/0/0000000000000001" {
 				t.Errorf("the key is %s", key)
 			}
 			return stored.Load(), nil

@@ -76,7 +76,6 @@ func numbered(t *testing.T, s *clienttest.Script, l *ledger, values []string, op
 		require.NoError(t, p.Async(large(v), l.of(v)))
 		if i == 0 {
 			conn.Open(1)
-			begin(t, conn, protocol.ProducerInit{}, 0)
 		}
 		runs = append(runs, conn.Run())
 	}
@@ -129,7 +128,6 @@ func TestNumberingHandlesAPartlyDuplicateRun(t *testing.T) {
 		}
 		give("a", "b")
 		conn.Open(1)
-		begin(t, conn, protocol.ProducerInit{}, 0)
 		first := conn.Run()
 		require.Equal(t, "[0:0+2]", numbers(t, first))
 		give("c", "d", "e", "f", "g", "h")
@@ -170,7 +168,6 @@ func TestNumberingAckOfPartialFramesEndsTheConnection(t *testing.T) {
 			flushed := make(chan error, 1)
 			go func() { flushed <- p.Flush(context.Background()) }()
 			conn.Open(1)
-			begin(t, conn, protocol.ProducerInit{}, 0)
 			ackPart(conn, conn.Run(), part.flags, 7, part.records)
 			conn.AwaitEnd()
 			conn = s.Greet()
@@ -193,7 +190,6 @@ func TestNumberingResealsAMispredictedBatch(t *testing.T) {
 		require.NoError(t, p.Async(message("a"), l.of("a")))
 		flush()
 		conn.Open(1)
-		begin(t, conn, protocol.ProducerInit{}, 0)
 		conn.Ack(conn.Run(), 0)
 		require.NoError(t, <-flushed)
 		ctx, cancel := context.WithCancel(context.Background())

@@ -91,9 +91,6 @@ func (m *Member) askToResume(topic string, msg *protocol.GroupResume) (protocol.
 	backoff := m.peer.NewBackoff()
 	for giveUpAt := m.now() + int64(letterPatience); ; {
 		conn, payload, err := m.request(ctx, protocol.OpGroupResume, topic, msg.AppendTo(nil))
-		if errors.Is(err, errTestDouble) {
-			return reply, logView{}, nil
-		}
 		if err == nil {
 			err = reply.Decode(payload)
 			return reply, logView{conn: conn, epoch: reply.LogEpoch}, err

@@ -152,19 +152,13 @@ func (m *Member) letterFailed(c *claim, offset uint64) bool {
 	return c.failure != nil && c.failure.offset == offset && c.failure.kind == protocol.FailingLetter
 }
 
-var errTestDouble = errors.New("a test double is not sent this request")
-
-// request makes one attempt on the member's connection, and returns that with the response. A test double keeps no
-// letters and loses no records, so it is not sent GROUP_RESUME.
+// request makes one attempt on the member's connection, and returns that with the response.
 func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, args []byte) (*wire.Conn, []byte, error) {
 	m.mu.Lock()
 	conn := m.sendConn
 	m.mu.Unlock()
 	if conn == nil {
 		return nil, nil, wire.ErrDisconnected
-	}
-	if testDouble := conn.Hello.NodeID == 0; testDouble && op == protocol.OpGroupResume {
-		return nil, nil, errTestDouble
 	}
 	payload, _, err := conn.Start(wire.NewCall(), op, 0, key, args).Wait(ctx)
 	return conn, payload, err

@@ -228,7 +228,7 @@ func (m *Member) identify(ctx context.Context, topic string, ids map[string]uint
 	if _, err := identity.Changed(ctx, conn, topic); err != nil {
 		return 0, err
 	}
-	if testDouble := conn.Hello.NodeID == 0; identity.ID() == 0 && !testDouble {
+	if identity.ID() == 0 {
 		return 0, errUnknownIdentity
 	}
 	ids[topic] = identity.ID()

@@ -111,7 +111,7 @@ func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 		}
 		l.num.enabled = l.p.cfg.Numbered() && l.level != protocol.LevelNone && c.Hello.Features&protocol.FeatureProducer != 0
 		// An unnamed producer has nobody to fence, so it chooses its own ID and saves PRODUCER_INIT.
-		if l.num.enabled && !l.num.initialized && !l.named() && !c.IsTestDouble() {
+		if l.num.enabled && !l.num.initialized && !l.named() {
 			l.num.initialized, l.num.id, l.num.epoch = true, RandomID(), 0
 		}
 		l.backoff.Reset()

@@ -77,7 +77,7 @@ func (p *Producer) pollMore() {
 		r.polling++
 		r.mu.Unlock()
 		c := t.conn()
-		if c == nil || c.IsTestDouble() {
+		if c == nil {
 			r.polled()
 			continue
 		}
@@ -137,7 +137,7 @@ func (t *topic) onPoll(reply *protocol.OpenReply, err error) {
 // runs get no ACK, so only a new OPEN reveals a recreated topic or a higher minimum durability.
 func (l *pipeline) expireHandle(now int64) {
 	l.p.mu.Lock()
-	if l.conn != nil && !l.conn.IsTestDouble() && (l.idle() && now-l.lastUsed >= handleIdle || l.p.cfg.Level == protocol.LevelNone) {
+	if unused := l.idle() && now-l.lastUsed >= handleIdle; unused || l.p.cfg.Level == protocol.LevelNone {
 		l.dropHandle()
 	}
 	l.unlockAndAct()

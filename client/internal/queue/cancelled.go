@@ -20,12 +20,12 @@ func (c *consumer) findCancelled(leases []*lease) {
 		part *queuePart
 		conn *wire.Conn
 	}
-	// Group the unsettled deliveries of those leases by partition and connection. A test double cannot inspect messages.
+	// Group the unsettled deliveries of those leases by partition and connection.
 	held := map[target][]*Delivery{}
 	c.mu.Lock()
 	for _, d := range c.held {
 		to := target{d.lease.part, d.lease.part.conn}
-		if to.conn != nil && !to.conn.IsTestDouble() && d.state < settling && slices.Contains(leases, d.lease) {
+		if to.conn != nil && d.state < settling && slices.Contains(leases, d.lease) {
 			held[to] = append(held[to], d)
 		}
 	}

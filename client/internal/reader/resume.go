@@ -28,8 +28,8 @@ func (r *reader) sameTopic(ctx context.Context) error {
 //
 // Errors, from ConnSet.Advance: protocol.LostSuffix; those of the call.
 func (r *reader) ifSameLog(p *part, epoch uint32, then func()) {
-	// No check is needed before the first frame, with a test double, or if the same topic has the same epoch.
-	if p.lastEnd == 0 || r.conn.Hello.NodeID == 0 || epoch == p.epoch {
+	// No check is needed before the first frame, or if the same topic has the same epoch.
+	if p.lastEnd == 0 || epoch == p.epoch {
 		then()
 		return
 	}

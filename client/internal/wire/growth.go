@@ -82,14 +82,10 @@ func (c *Conn) poll(topic string, partition uint32, then func(reply protocol.Ope
 	}}, topic, protocol.Open{Partition: partition, Flags: protocol.OpenNoCreate})
 }
 
-// IsTestDouble reports whether the peer is a test double, which has no data directory and so no node id. Such a peer gets
-// no housekeeping requests, which its script would not expect.
-func (c *Conn) IsTestDouble() bool { return c.Hello.NodeID == 0 }
-
 // Release closes a handle, unless it is 0. Its subscriptions end, and runs that were sent on it are still answered.
 // Release neither blocks nor calls back, so the caller may hold a lock.
 func (c *Conn) Release(handle uint32) {
-	if handle != 0 && !c.IsTestDouble() {
+	if handle != 0 {
 		c.postClose(handle)
 	}
 }

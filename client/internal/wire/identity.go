@@ -22,14 +22,10 @@ func (t *Identity) ID() uint64 { return t.id }
 // Changed requests the topic's id and reports whether it differs from the previous one. Call it after OPEN and before
 // SUBSCRIBE: if the topic is replaced in between, the handle is refused.
 //
-// It is always false for a peer without a data directory, which is a test double, and for a user who may not use
-// the topic, whose SUBSCRIBE will be refused.
+// It is always false for a user who may not use the topic, whose SUBSCRIBE will be refused.
 //
 // Errors: those of the call, except protocol.UnknownTopic and protocol.Denied.
 func (t *Identity) Changed(ctx context.Context, c *Conn, topic string) (bool, error) {
-	if c.Hello.NodeID == 0 {
-		return false, nil
-	}
 	var info protocol.TopicInfo
 	k := NewCall()
 	k.Flags = protocol.DescribeIdentity

@@ -22,7 +22,8 @@ import (
 const patience = 2 * time.Minute
 
 // Script is a fake broker that a test drives step by step. Its methods fail the test if something unexpected
-// happens, so call them on the test's goroutine.
+// happens, so call them on the test's goroutine. While they wait, they answer the client's routine requests; see
+// Conn.answerRoutine.
 type Script struct {
 	// Hello is the answer to HELLO; change it before Greet.
 	Hello protocol.HelloReply
@@ -31,6 +32,7 @@ type Script struct {
 	listen func(addr string) (net.Listener, error)
 	l      net.Listener
 	addr   string
+	polled map[string]protocol.OpenReply // see Conn; a producer may poll a new connection before it opens the topic there
 	mu     sync.Mutex
 	conns  []net.Conn // guarded by mu
 }
@@ -51,7 +53,8 @@ func ListenWith(t testing.TB, listen func(addr string) (net.Listener, error)) *S
 func listenAt(t testing.TB, addr string, listen func(addr string) (net.Listener, error)) *Script {
 	t.Helper()
 	s := &Script{t: t, listen: listen, addr: addr, Hello: protocol.HelloReply{Version: protocol.Version, PingMillis: 60_000,
-		MaxFrame: protocol.MaxDataFrame, MaxControl: protocol.MaxControlFrame, MaxRun: protocol.MaxRun, Server: "script"}}
+		MaxFrame: protocol.MaxDataFrame, MaxControl: protocol.MaxControlFrame, MaxRun: protocol.MaxRun, Server: "script", NodeID: 1}}
+	s.polled = make(map[string]protocol.OpenReply)
 	s.Restart()
 	t.Cleanup(func() {
 		s.Stop()
@@ -104,14 +107,20 @@ func (s *Script) Accept() *Conn {
 	s.mu.Lock()
 	s.conns = append(s.conns, nc)
 	s.mu.Unlock()
-	return &Conn{Pongs: true, t: s.t, nc: nc, r: protocol.NewReader(nc), handles: make(map[uint32]Opened)}
+	return &Conn{Pongs: true, t: s.t, nc: nc, r: protocol.NewReader(nc), handles: make(map[uint32]Opened),
+		polled: make(map[string]protocol.OpenReply)}
 }
 
 // Greet waits for the next connection and answers its HELLO.
 func (s *Script) Greet() *Conn {
 	s.t.Helper()
 	c := s.Accept()
-	c.Reply(c.Request(protocol.OpHello), &s.Hello)
+	r := c.Request(protocol.OpHello)
+	var hello protocol.Hello
+	if hello.Decode(r.Payload) == nil && hello.Features&protocol.FeatureRest != 0 { // only the connection of producers offers it
+		c.polled = s.polled
+	}
+	c.Reply(r, &s.Hello)
 	return c
 }
 
@@ -126,6 +135,7 @@ type Conn struct {
 	handles map[uint32]Opened
 	last    uint32 // handle given
 	pings   atomic.Int64
+	polled  map[string]protocol.OpenReply // the answer to a poll, for each topic that was opened with the right to create it
 }
 
 // Pings counts the PING frames read so far. It is safe for concurrent use.
@@ -166,8 +176,9 @@ func (r *Run) Values() (values []string) {
 // Message is a payload of the protocol.
 type Message interface{ AppendTo(dst []byte) []byte }
 
-// read returns the next frame that is not a PING or PONG.
-func (c *Conn) read() ([]byte, error) {
+// read returns the next frame that is not a PING, a PONG or a routine request. A request with the opcode expected is
+// left to the test, unless it is a poll; 0 is no opcode.
+func (c *Conn) read(expected protocol.Opcode) ([]byte, error) {
 	for {
 		if err := c.nc.SetReadDeadline(time.Now().Add(patience)); err != nil {
 			return nil, err
@@ -186,16 +197,25 @@ func (c *Conn) read() ([]byte, error) {
 				}
 			}
 		case protocol.MagicPong:
+		case protocol.MagicRequest:
+			if !c.answerRoutine(requestIn(f), expected) {
+				return f, nil
+			}
 		default:
 			return f, nil
 		}
 	}
 }
 
-// Next returns the next frame that is not a PING or PONG.
+// Next returns the next frame that is not a PING, a PONG or a routine request.
 func (c *Conn) Next() []byte {
 	c.t.Helper()
-	f, err := c.read()
+	return c.next(0)
+}
+
+func (c *Conn) next(expected protocol.Opcode) []byte {
+	c.t.Helper()
+	f, err := c.read(expected)
 	if err != nil {
 		c.t.Fatalf("next frame: %v", err)
 	}
@@ -205,11 +225,17 @@ func (c *Conn) Next() []byte {
 // Request expects a request.
 func (c *Conn) Request(op protocol.Opcode) Request {
 	c.t.Helper()
-	f := c.Next()
+	f := c.next(op)
 	h := *protocol.HeaderOf(f)
 	if h.Magic() != protocol.MagicRequest || h.Opcode() != op {
 		c.t.Fatalf("got %v %v, expected %v", h.Magic(), h.Opcode(), op)
 	}
+	return requestIn(f)
+}
+
+// requestIn splits a REQUEST frame.
+func requestIn(f []byte) Request {
+	h := *protocol.HeaderOf(f)
 	end := protocol.HeaderSize + int(h.KeySize())
 	return Request{Header: h, Key: string(f[protocol.HeaderSize:end]), Payload: f[end:]}
 }
@@ -246,7 +272,12 @@ func (c *Conn) Open(partitions uint32) Opened {
 	c.last++
 	o := Opened{Topic: r.Key, Partition: m.Partition, Handle: c.last}
 	c.handles[o.Handle] = o
-	c.Reply(r, &protocol.OpenReply{Handle: o.Handle, Partitions: partitions, Floor: protocol.LevelDurable, MaxMessage: protocol.DefaultMessageBytes})
+	reply := protocol.OpenReply{Handle: o.Handle, Partitions: partitions, Floor: protocol.LevelDurable, MaxMessage: protocol.DefaultMessageBytes}
+	c.Reply(r, &reply)
+	if m.Flags&protocol.OpenNoCreate == 0 {
+		reply.Handle = pollHandle
+		c.polled[o.Topic] = reply
+	}
 	return o
 }
 
@@ -388,7 +419,7 @@ func (c *Conn) Drop() {
 // ExpectEnd expects the client to close the connection without sending anything more.
 func (c *Conn) ExpectEnd() {
 	c.t.Helper()
-	f, err := c.read()
+	f, err := c.read(0)
 	if err == nil {
 		c.t.Fatalf("got %v, expected the end", protocol.HeaderOf(f).Magic())
 	}
