@@ -1,9 +1,11 @@
-package protocol
+package protocol_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/millrace-mq/millrace/protocol"
 )
 
 func TestAddressesAreReadAsTheyAreWritten(t *testing.T) {

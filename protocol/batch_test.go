@@ -1,10 +1,13 @@
-package protocol
+package protocol_test
 
 import (
 	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 func TestBatchRefusesWhatTheBrokerWouldRefuseAndStaysUnchanged(t *testing.T) {
@@ -92,7 +95,7 @@ func TestOpaqueFramesThatAreWrittenCanBeReadBack(t *testing.T) {
 func TestRunsThatAnAckCannotCountAreRefused(t *testing.T) {
 	var run []byte
 	for range 4096 { // 4096 × 2^20 = 2^32
-		run = appendFrame(run, Prelude{Codec: 1}, nil, nil, MaxRecords)
+		run = append(run, wiretest.Frame(Prelude{Codec: 1}, "", nil, MaxRecords)...)
 	}
 	_, err := CheckRun(run, DefaultMessageBytes)
 	require.ErrorIs(t, err, TooLarge)

@@ -1,4 +1,4 @@
-package protocol
+package protocol_test
 
 import (
 	"fmt"
@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/millrace-mq/millrace/protocol"
 )
 
 func TestControlRecordsOverTheirBoundsAreADefect(t *testing.T) {
@@ -13,7 +15,7 @@ func TestControlRecordsOverTheirBoundsAreADefect(t *testing.T) {
 		"no opcode":    func() { AppendControl(nil, ControlNone, nil, nil) },
 		"a long key":   func() { AppendControl(nil, ControlOffset, make([]byte, 256), nil) },
 		"a large body": func() { AppendControl(nil, ControlOffset, nil, make([]byte, MaxControlBody+1)) },
-		"a long text":  func() { appendString(nil, strings.Repeat("x", 1<<16)) },
+		"a long text":  func() { AppendStr(nil, strings.Repeat("x", 1<<16)) },
 	} {
 		require.Panics(t, call, name)
 	}

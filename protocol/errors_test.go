@@ -84,13 +84,15 @@ func TestLongErrorTextsAreCutAtACharacter(t *testing.T) {
 			for _, s := range []string{got.Detail, got.Setting, got.Hint} {
 				require.True(t, utf8.ValidString(s), "cut through a character: %q", s[len(s)-4:])
 				require.True(t, strings.HasPrefix(long, s))
-				require.LessOrEqual(t, len(s), MaxErrorText)
-				require.Greater(t, len(s), MaxErrorText-utf8.UTFMax)
+				require.LessOrEqual(t, len(s), maxErrorText)
+				require.Greater(t, len(s), maxErrorText-utf8.UTFMax)
 			}
 		}
 	}
 	binary := strings.Repeat("\x80", 2000)
-	require.GreaterOrEqual(t, len(Clip(binary)), MaxErrorText-utf8.UTFMax, "bytes that are no text lose no more than a character's length")
+	var clipped Error
+	require.NoError(t, clipped.Decode(BadName, new(Error{Detail: binary}).AppendTo(nil)))
+	require.GreaterOrEqual(t, len(clipped.Detail), maxErrorText-utf8.UTFMax, "bytes that are no text lose no more than a character's length")
 	require.LessOrEqual(t, len(new(Error{Detail: binary, Setting: binary, Hint: binary}).AppendTo(nil)), MaxFrameUnauthenticated-HeaderSize,
 		"the longest refusal fits the smallest frame limit")
 }

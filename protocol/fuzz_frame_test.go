@@ -18,10 +18,10 @@ func fit(b []byte, count bool) []byte {
 	for rest := b; count && len(rest) >= MinFrame; {
 		f := Frame(rest[:HeaderOf(rest).FrameSize()])
 		h := f.Header()
-		if p := HeaderSize + int(h.KeySize()); p+PreludeSizeOf(f[p+1]) <= len(f)-TailSize {
+		if p := HeaderSize + int(h.KeySize()); p+preludeSize(f[p+1]) <= len(f)-TailSize {
 			n := uint32(0)
 			for body := f.Body(); len(body) > 0; n++ {
-				_, _, _, size, ok := SplitRecord(body)
+				size, ok := recordSize(body)
 				if !ok {
 					break
 				}
@@ -156,7 +156,7 @@ func FuzzStored(f *testing.F) {
 		require.Equal(t, n, size)
 		f := Frame(b[:n:n])
 		require.LessOrEqual(t, f.Settled(), f.Index())
-		require.Len(t, f, HeaderSize+len(f.Key())+PreludeSizeOf(f.Prelude().Flags)+len(f.Body())+TailSize)
+		require.Len(t, f, HeaderSize+len(f.Key())+preludeSize(f.Prelude().Flags)+len(f.Body())+TailSize)
 		require.NotEmpty(t, f.String())
 		if _, err := walk(t, f); err != nil {
 			require.ErrorIs(t, err, BadFrame)
@@ -307,7 +307,7 @@ func FuzzReader(f *testing.F) {
 		require.Equal(t, b[:size], bytes.Join(frames, nil))
 		require.Equal(t, len(b) == size, errors.Is(err, io.EOF))
 		for _, r := range []*Reader{at, cut} {
-			require.LessOrEqual(t, r.Room(), max(ReaderMin, 2*len(b)), "the buffer grows with what arrives, not with what is announced")
+			require.LessOrEqual(t, bufferSize(r), max(readerMin, 2*len(b)), "the buffer grows with what arrives, not with what is announced")
 		}
 	})
 }

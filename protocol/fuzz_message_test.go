@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 
@@ -132,7 +133,12 @@ func FuzzError(f *testing.F) {
 		encoded := e.AppendTo(nil)
 		require.LessOrEqual(t, len(encoded), MaxFrameUnauthenticated-HeaderSize)
 		require.NoError(t, again.Decode(Code(code), encoded))
-		e.Detail, e.Setting, e.Hint = Clip(e.Detail), Clip(e.Setting), Clip(e.Hint)
+		for text, clipped := range map[*string]string{&e.Detail: again.Detail, &e.Setting: again.Setting, &e.Hint: again.Hint} {
+			if len(*text) > maxErrorText {
+				require.InDelta(t, maxErrorText, len(clipped), utf8.UTFMax)
+				*text = (*text)[:len(clipped)]
+			}
+		}
 		require.Equal(t, e, again)
 	})
 }

@@ -1,6 +1,8 @@
 package protocol_test
 
 import (
+	"encoding/binary"
+
 	. "github.com/millrace-mq/millrace/protocol"
 )
 
@@ -87,7 +89,7 @@ func heldOver(of func([]GroupHeld) message) func(n int) message {
 // groupRejects claim more than they hold, or more together than each list alone may.
 func groupRejects() []reject {
 	count := func(prefix int, n uint32, rest int) []byte {
-		return append(AppendU32(make([]byte, prefix), n), make([]byte, rest)...)
+		return append(binary.BigEndian.AppendUint32(make([]byte, prefix), n), make([]byte, rest)...)
 	}
 	return []reject{
 		{"commit-count", "5 items of 16 bytes in 64 bytes", "Commit", BadRequest, count(2, 5, 64)},

@@ -1,4 +1,4 @@
-package protocol
+package protocol_test
 
 import (
 	"slices"
@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	. "github.com/millrace-mq/millrace/protocol"
 )
 
 func TestEveryRecordOfAFrameWithIDsStartsWithOne(t *testing.T) {

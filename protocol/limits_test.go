@@ -34,7 +34,7 @@ func TestNameRefusalsCarryActualAndLimitAndFitAnAnswer(t *testing.T) {
 	require.Equal(t, Error{Code: BadName, Detail: "group name has 256 bytes", Actual: 256, Limit: MaxGroup, Setting: "group"}, *e)
 	require.Equal(t, "BAD_NAME: topic name is empty", ValidTopic("").Error(), "0 bytes are not over a limit")
 	require.Equal(t, "BAD_NAME: group name is empty", ValidGroup("").Error())
-	require.Less(t, len(ValidTopic(strings.Repeat("\x00", MaxName)).Error()), MaxErrorText)
+	require.Less(t, len(ValidTopic(strings.Repeat("\x00", MaxName)).Error()), maxErrorText)
 }
 
 func TestGroupNames(t *testing.T) {
@@ -60,7 +60,7 @@ func TestEachLimitHasOneRowWithUnitAndReason(t *testing.T) {
 		require.Contains(t, rows, name)
 	}
 	// A message of the largest size, with the largest key and headers, fits a DATA frame.
-	require.LessOrEqual(t, MaxMessageBytes+MinFrame+PreludeSizeOf(FlagsKnown)+RecordPrefix, MaxDataFrame)
+	require.LessOrEqual(t, MaxMessageBytes+MinFrame+preludeSize(flagsKnown)+recordPrefix, MaxDataFrame)
 	require.LessOrEqual(t, DefaultMessageBytes, MaxRun)
 	require.LessOrEqual(t, MaxRun, MaxConnInflight)
 	require.LessOrEqual(t, MaxConnInflight, MaxInflight)

@@ -39,7 +39,7 @@ func TestPagesAreCutBeforeTheyExceedAFrame(t *testing.T) {
 		fitsFrame(t, "trace", &m)
 		for m.AddIfFits(TraceEvent{}) {
 		}
-		require.LessOrEqual(t, MaxPayload-m.Size(), TraceMin, "what is left has room for no event at all")
+		require.LessOrEqual(t, maxPayload-m.Size(), minTraceEventSize, "what is left has room for no event at all")
 		fitsFrame(t, "trace", &m)
 		var short TraceReply
 		for short.AddIfFits(TraceEvent{Subscription: "mailers", Actor: "mailer-1", Reason: "smtp: 421"}) {
@@ -61,7 +61,7 @@ func TestPagesAreCutBeforeTheyExceedAFrame(t *testing.T) {
 		fitsFrame(t, "subscriptions with partitions", &m)
 	})
 	t.Run("schedules", func(t *testing.T) {
-		m := ScheduleListReply{Bars: make([]uint64, MaxBars)}
+		m := ScheduleListReply{Bars: make([]uint64, maxBars)}
 		for m.AddIfFits(ScheduleItem{Key: text(MaxScheduleKey + 1)}) {
 			require.Len(t, m.Items[len(m.Items)-1].Key, MaxScheduleKey)
 		}
@@ -105,12 +105,12 @@ func TestARefusalOfEveryItemFitsAFrameAndLosesNone(t *testing.T) {
 }
 
 func TestASettleRecordTakesWhatFitsAndNothingIsLost(t *testing.T) {
-	for _, c := range []struct{ reason, want int }{{0, MaxSettled}, {MaxReason, 61}, {MaxReason + 500, 61}, {100, (MaxControlBody - 8) / (SettledMin + 100)}} {
+	for _, c := range []struct{ reason, want int }{{0, MaxSettled}, {MaxReason, 61}, {MaxReason + 500, 61}, {100, (MaxControlBody - 8) / (minSettledSize + 100)}} {
 		var m SettleRecord
 		m.Reset(3)
 		for m.AddIfFits(Settled{Verb: SettledRetry, Records: 1, Reason: text(c.reason)}) {
-			require.Equal(t, m.Size(), m.Counted())
-			require.LessOrEqual(t, m.Counted(), MaxControlBody)
+			require.Equal(t, m.Size(), countedSize(&m))
+			require.LessOrEqual(t, countedSize(&m), MaxControlBody)
 		}
 		require.Len(t, m.Items, c.want, "reasons of %d bytes", c.reason)
 		body := m.AppendTo(nil)
@@ -250,7 +250,7 @@ func TestSubscriptionSettingsHaveDefaultsAndOverrides(t *testing.T) {
 
 // TestRefusalsOfTimesDoNotClaimALimitThatWasKept: "5 exceeds the limit of 9" would be nonsense.
 func TestRefusalsOfTimesDoNotClaimALimitThatWasKept(t *testing.T) {
-	one := AppendRecord(nil, nil, []byte("v"), nil)
+	one := appendRecord(nil, nil, []byte("v"), nil)
 	for _, p := range []Prelude{{Flags: FlagDeliverAt}, {Flags: FlagExpireAt}, {Flags: FlagDeliverAt | FlagExpireAt, DeliverAt: 9, ExpireAt: 5},
 		{Flags: FlagDeliverAt, DeliverAt: math.MaxUint64}} {
 		_, err := CheckFrame(wiretest.Frame(p, "", one, 1), DefaultMessageBytes)
@@ -265,8 +265,8 @@ func TestEndsOfStretchesAreBehindTheLastMessage(t *testing.T) {
 }
 
 func TestABatchTooLargeForAScheduleRecordIsRefused(t *testing.T) {
-	room := MaxDataFrame - HeaderSize - PreludeSizeOf(FlagDeliverAt|FlagTicket) - TailSize // it may be carried
-	f := Frame(make([]byte, room+1))                                                       // its bytes do not matter to a record
+	room := MaxDataFrame - HeaderSize - preludeSize(FlagDeliverAt|FlagTicket) - TailSize // it may be carried
+	f := Frame(make([]byte, room+1))                                                     // its bytes do not matter to a record
 	copy(f, wiretest.Frame(Prelude{Flags: FlagDeliverAt, DeliverAt: at}, "", nil, 1)[:HeaderSize+PreludeSize+8])
 	dst, err := AppendSchedule([]byte("prefix"), f)
 	require.ErrorIs(t, err, TooLarge)

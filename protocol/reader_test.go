@@ -58,7 +58,7 @@ func TestReaderRefusesBeforeItMakesRoom(t *testing.T) {
 	r := NewReader(bytes.NewReader(append(wiretest.Head(0x01, 0, MaxDataFrame, 1), make([]byte, 100)...)))
 	_, err := r.Next()
 	require.ErrorIs(t, err, TooLarge)
-	require.Equal(t, ReaderMin, r.Room())
+	require.Equal(t, readerMin, bufferSize(r))
 	r = NewReader(bytes.NewReader(wiretest.Head(0x11, 0, MaxFrameUnauthenticated, 0)))
 	r.Bounds = Bounds{Control: MaxFrameUnauthenticated, Data: MaxFrameUnauthenticated}
 	_, err = r.Next()
@@ -72,7 +72,7 @@ func TestReaderRefusesBeforeItMakesRoom(t *testing.T) {
 
 func TestReaderTakesAFrameLargerThanItsLargestBuffer(t *testing.T) {
 	small := wiretest.Sealed(t, 1, 10)
-	large := wiretest.Sealed(t, 1, ReaderMax+1000)
+	large := wiretest.Sealed(t, 1, readerMax+1000)
 	var stream []byte
 	for range 3 {
 		stream = append(append(stream, small...), large...)
@@ -82,15 +82,15 @@ func TestReaderTakesAFrameLargerThanItsLargestBuffer(t *testing.T) {
 	require.Equal(t, io.EOF, err)
 	require.Len(t, frames, 6)
 	require.Equal(t, stream, bytes.Join(frames, nil))
-	require.Less(t, r.Room(), 2*ReaderMax)
+	require.Less(t, bufferSize(r), 2*readerMax)
 }
 
 func TestReaderGrowsWithWhatArrivesNotWithWhatIsAnnounced(t *testing.T) {
-	for _, arrived := range []int{100, ReaderMin, 1 << 20, ReaderMax, ReaderMax + 1} {
+	for _, arrived := range []int{100, readerMin, 1 << 20, readerMax, readerMax + 1} {
 		r := NewReader(bytes.NewReader(append(wiretest.Head(0x01, 0, MaxDataFrame-HeaderSize, 1), make([]byte, arrived)...)))
 		_, err := r.Next()
 		require.Equal(t, io.ErrUnexpectedEOF, err)
-		require.LessOrEqual(t, r.Room(), max(ReaderMin, 2*(HeaderSize+arrived)), "%d bytes arrived", arrived)
+		require.LessOrEqual(t, bufferSize(r), max(readerMin, 2*(HeaderSize+arrived)), "%d bytes arrived", arrived)
 	}
 }
 

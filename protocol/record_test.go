@@ -2,6 +2,7 @@ package protocol_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"math"
 	"strings"
 	"testing"
@@ -9,16 +10,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 func TestRecordLengthsThatDoNotFitAnIntAreRefused(t *testing.T) {
 	for _, v := range []uint32{math.MaxInt32, math.MaxInt32 + 1, math.MaxUint32 - 1, math.MaxUint32 - 8} {
-		b := AppendU32([]byte{0xFF, 0xFF, 0, 0}, v)
-		_, _, _, _, ok := SplitRecord(b)
-		require.False(t, ok, "valueLen %d", v)
-		require.ErrorIs(t, CheckRecords(b, 1, math.MaxUint32), BadFrame)
+		b := binary.BigEndian.AppendUint32([]byte{0xFF, 0xFF, 0, 0}, v)
+		f := wiretest.Frame(Prelude{}, "", b, 1)
+		records := Records(f)
+		require.False(t, records.Next(), "valueLen %d", v)
+		_, err := CheckFrame(f, math.MaxUint32)
+		require.ErrorIs(t, err, BadFrame)
 	}
-	require.NoError(t, CheckRecords(AppendRecord(nil, nil, []byte("v"), nil), 1, math.MaxUint32), "no message limit at all")
+	valid := wiretest.Frame(Prelude{}, "", appendRecord(nil, nil, []byte("v"), nil), 1)
+	_, err := CheckFrame(valid, math.MaxUint32)
+	require.NoError(t, err, "no message limit at all")
 }
 
 func TestHeadersReadBackInOrder(t *testing.T) {
@@ -58,9 +64,9 @@ func TestHeaderRefusalsNameTheLimitThatWasPassed(t *testing.T) {
 func sparseFrame(count uint32, rel ...uint32) Frame {
 	var body []byte
 	for _, r := range rel {
-		body = AppendRecord(AppendU32(body, r), []byte("k"), []byte("v"), nil)
+		body = appendRecord(binary.BigEndian.AppendUint32(body, r), []byte("k"), []byte("v"), nil)
 	}
-	f := Frame(AppendFrame(nil, Prelude{Layout: LayoutSparse}, nil, body, count))
+	f := Frame(wiretest.Frame(Prelude{Layout: LayoutSparse}, "", body, count))
 	new(Stamp{Offset: 100, Index: 1, Term: 1}).Apply(f)
 	return f
 }
@@ -86,8 +92,8 @@ func TestSparseRecordsStayWithinTheirFrame(t *testing.T) {
 }
 
 func TestBytesBehindTheLastRecordAreNoticed(t *testing.T) {
-	body := append(AppendRecord(nil, nil, []byte("v"), nil), 0)
-	it := Records(Frame(AppendFrame(nil, Prelude{}, nil, body, 1)))
+	body := append(appendRecord(nil, nil, []byte("v"), nil), 0)
+	it := Records(Frame(wiretest.Frame(Prelude{}, "", body, 1)))
 	require.True(t, it.Next())
 	require.False(t, it.Next())
 	require.ErrorIs(t, it.Err(), BadFrame)

@@ -1,6 +1,7 @@
 package protocol_test
 
 import (
+	"encoding/binary"
 	"math"
 	"slices"
 	"strings"
@@ -12,7 +13,7 @@ import (
 // attributeRejects are frames whose prelude says what cannot be, and SCHEDULE records that hold no
 // frame.
 func attributeRejects() []reject {
-	one := AppendRecord(nil, []byte("k"), []byte("value"), nil)
+	one := appendRecord(nil, []byte("k"), []byte("value"), nil)
 	with := func(p Prelude) []byte { return wiretest.Frame(p, "", one, 1) }
 	control := func(body []byte) []byte {
 		return wiretest.Frame(Prelude{Opcode: ControlSchedule, Flags: FlagDeliverAt, DeliverAt: at}, "", body, 0)
@@ -47,7 +48,7 @@ func attributeRejects() []reject {
 // more than they hold.
 func queueRejects() []reject {
 	count := func(prefix int, n uint32, rest int) []byte {
-		return append(AppendU32(make([]byte, prefix), n), make([]byte, rest)...)
+		return append(binary.BigEndian.AppendUint32(make([]byte, prefix), n), make([]byte, rest)...)
 	}
 	spec := func(change func(m *SubscriptionSpec)) []byte {
 		m := SubscriptionSpec{Name: "mailers"}
@@ -68,7 +69,7 @@ func queueRejects() []reject {
 		{"leases-of-nothing", "an entry of 0 messages", "leases", BadRequest, grant(Grant{1, 2, 0, 1})},
 		{"leases-wrap", "2 messages from offset 2^64 − 1", "leases", BadRequest, grant(Grant{1, math.MaxUint64, 2, 1})},
 		{"settle-count", "3 items of at least 27 bytes in 64 bytes", "Settle", BadRequest, count(4, 3, 64)},
-		{"settle-count-over", "1,001 items, all of them there", "Settle", BadRequest, count(4, MaxSettleItems+1, (MaxSettleItems+1)*SettleMin)},
+		{"settle-count-over", "1,001 items, all of them there", "Settle", BadRequest, count(4, MaxSettleItems+1, (MaxSettleItems+1)*minSettleItemSize)},
 		{"settle-count-largest", "2^32 − 1 items", "Settle", BadRequest, count(4, math.MaxUint32, 64)},
 		{"settle-verb-0", "no verb", "checkedSettle", BadRequest, settle(SettleItem{Lease: 1, Records: 1})},
 		{"settle-verb-7", "an unknown verb", "checkedSettle", BadRequest, settle(SettleItem{Verb: 7, Lease: 1, Records: 1})},

@@ -146,7 +146,7 @@ func headerRejects() []reject {
 }
 
 func frameRejects() []reject {
-	one := AppendRecord(nil, []byte("k"), []byte("value"), nil)
+	one := appendRecord(nil, []byte("k"), []byte("value"), nil)
 	good := wiretest.Frame(Prelude{}, "", one, 1)
 	unfit := wiretest.Changed(wiretest.Frame(Prelude{}, "", nil, 1), HeaderSize+1, FlagProducer, true)
 	return []reject{
@@ -156,7 +156,7 @@ func frameRejects() []reject {
 		{"stored-half-header", "the bytes end inside the header", "stored", BadFrame, good[:20]},
 		{"stored-half-frame", "the bytes end one before the frame does", "stored", BadFrame, good[:len(good)-1]},
 		{"check-flipped", "one bit of the check", "frame", BadChecksum, wiretest.Changed(good, len(good)-1, good[len(good)-1]^1, false)},
-		{"check-of-value", "one bit of a value", "frame", BadChecksum, wiretest.Changed(good, HeaderSize+PreludeSize+RecordPrefix+1, 'V', false)},
+		{"check-of-value", "one bit of a value", "frame", BadChecksum, wiretest.Changed(good, HeaderSize+PreludeSize+recordPrefix+1, 'V', false)},
 		{"check-of-timestamp", "one bit of the timestamp", "frame", BadChecksum, wiretest.Changed(good, 8, 1, false)},
 		{"check-of-count", "one more record", "frame", BadChecksum, wiretest.Changed(good, 28, 2, false)},
 		{"check-of-tail", "one bit of the index", "frame", BadChecksum, wiretest.Changed(good, len(good)-TailSize, 1, false)},
@@ -185,7 +185,7 @@ func frameRejects() []reject {
 }
 
 func recordRejects() []reject {
-	one := AppendRecord(nil, []byte("k"), []byte("value"), nil)
+	one := appendRecord(nil, []byte("k"), []byte("value"), nil)
 	prefix := func(key, headers uint16, value uint32, rest string) []byte {
 		return append(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, key), headers), value), rest...)
 	}
@@ -271,7 +271,7 @@ func messageRejects(t testing.TB) (list []reject) {
 			reject{low + "-cut", "the last byte is missing", name, BadRequest, b[:len(b)-1]},
 			reject{low + "-trailing", "one byte behind the last field", name, BadRequest, append(slices.Clone(b), 0)})
 	}
-	count := func(n uint32, rest ...byte) []byte { return append(AppendU32(nil, n), rest...) }
+	count := func(n uint32, rest ...byte) []byte { return append(binary.BigEndian.AppendUint32(nil, n), rest...) }
 	item := make([]byte, 64)
 	return append(list,
 		reject{"settings-count", "2^32 − 1 settings in 64 bytes", "Settings", BadRequest, count(math.MaxUint32, item...)},
@@ -348,7 +348,7 @@ func TestListsOverTheirLimitAreRefused(t *testing.T) {
 		{"SubscriptionInfo", MaxSubscriptionPartitions, func(n int) message { return &SubscriptionInfo{Partitions: make([]SubscriptionPartition, n)} }},
 		{"SubscriptionListReply", MaxListSubscriptions, func(n int) message { return &SubscriptionListReply{Items: make([]SubscriptionInfo, n)} }},
 		{"ScheduleListReply", MaxScheduleItems, func(n int) message { return &ScheduleListReply{Items: make([]ScheduleItem, n)} }},
-		{"ScheduleListReply", MaxBars, func(n int) message { return &ScheduleListReply{Bars: make([]uint64, n)} }},
+		{"ScheduleListReply", maxBars, func(n int) message { return &ScheduleListReply{Bars: make([]uint64, n)} }},
 		{"TraceReply", MaxTraceEvents, func(n int) message { return &TraceReply{Events: make([]TraceEvent, n)} }},
 		{"Commit", MaxSettleItems, func(n int) message { return &Commit{Items: make([]GroupStart, n)} }},
 		{"Committed", MaxPartitions, func(n int) message { return &Committed{Partitions: make([]uint32, n)} }},
@@ -386,7 +386,7 @@ func TestCountsDecideNothingAboutMemory(t *testing.T) {
 		"Settle": 4, "SettleReply": 0, "PeekReply": 8, "SubscriptionListReply": 1, "ScheduleListReply": 24, "TraceReply": 9, "LeaseRecord": 4 + 8 + 2 + 8, "SettleRecord": 4,
 		"SubscriptionSpec": 1 + 2 + 9, "SubscriptionInfo": 4 + 8 + 4 + 56 + 18 + 1} {
 		for _, count := range []uint32{20, 100, 250, MaxListItems} {
-			b := append(AppendU32(make([]byte, head), count), make([]byte, 150)...)
+			b := append(binary.BigEndian.AppendUint32(make([]byte, head), count), make([]byte, 150)...)
 			m := messages()[name]
 			require.ErrorIs(t, m.Decode(b), BadRequest, name)
 			require.LessOrEqual(t, deepSize(reflect.ValueOf(m)), 300, "%s of %d items in 150 bytes", name, count)
@@ -426,8 +426,8 @@ func TestMessagesOverTheTopicsLimitAreRefused(t *testing.T) {
 		f    []byte
 		want error
 	}{
-		{wiretest.Frame(Prelude{}, "", AppendRecord(nil, []byte("key"), make([]byte, 97), nil), 1), nil},
-		{wiretest.Frame(Prelude{}, "", AppendRecord(nil, []byte("key"), make([]byte, 98), nil), 1), TooLarge},
+		{wiretest.Frame(Prelude{}, "", appendRecord(nil, []byte("key"), make([]byte, 97), nil), 1), nil},
+		{wiretest.Frame(Prelude{}, "", appendRecord(nil, []byte("key"), make([]byte, 98), nil), 1), TooLarge},
 		{wiretest.Frame(Prelude{Layout: LayoutOpaque}, "key", make([]byte, 97), 1), nil},
 		{wiretest.Frame(Prelude{Layout: LayoutOpaque}, "key", make([]byte, 98), 1), TooLarge},
 	} {

@@ -1,10 +1,12 @@
 package protocol_test
 
 import (
+	"encoding/binary"
 	"errors"
 
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
+	"github.com/millrace-mq/millrace/test/wiretest"
 )
 
 // data is a DATA frame by its fields. Records is of plain and sparse frames, Positions of an
@@ -70,13 +72,13 @@ func (d data) build() Frame {
 		}
 		return f
 	case p.Codec != 0 || p.Layout == LayoutOpaque:
-		return AppendFrame(nil, p, d.Key, d.Body, d.RecordCount)
+		return wiretest.Frame(p, string(d.Key), d.Body, d.RecordCount)
 	case p.Layout == LayoutSparse:
 		var body []byte
 		for _, r := range d.Records {
-			body = AppendRecord(AppendU32(body, r.RelOffset), r.Key, r.Value, r.headers())
+			body = appendRecord(binary.BigEndian.AppendUint32(body, r.RelOffset), r.Key, r.Value, r.headers())
 		}
-		return AppendFrame(nil, p, nil, body, d.RecordCount)
+		return wiretest.Frame(p, "", body, d.RecordCount)
 	}
 	b := Batch{Prelude: p}
 	for _, r := range d.Records {

@@ -1,6 +1,7 @@
 package protocol_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"reflect"
@@ -348,7 +349,7 @@ type legacyAck struct {
 	Offset uint64
 }
 
-func (l legacyAck) encode() []byte { return AppendU64([]byte{l.Status}, l.Offset) }
+func (l legacyAck) encode() []byte { return binary.BigEndian.AppendUint64([]byte{l.Status}, l.Offset) }
 
 func (l legacyAck) decode(b []byte) (wire, error) {
 	if len(b) != LegacyAckSize {
