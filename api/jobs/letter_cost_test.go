@@ -1,10 +1,11 @@
-package jobs
+package jobs_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
@@ -20,8 +21,8 @@ func TestTheFactsOfALetterTakeOneAllocation(t *testing.T) {
 		record.Headers, err = record.Headers.Append(fact[0], []byte(fact[1]))
 		require.NoError(t, err)
 	}
-	var letter Letter
-	require.LessOrEqual(t, testing.AllocsPerRun(10, func() { letter = LetterOf(&record) }), 1.0)
+	var letter jobs.Letter
+	require.LessOrEqual(t, testing.AllocsPerRun(10, func() { letter = jobs.LetterOf(&record) }), 1.0)
 	require.Equal(t, "orders/10@20", letter.Origin.String())
 	require.Equal(t, "mail", letter.Subscription)
 	require.Equal(t, "today", letter.Died)

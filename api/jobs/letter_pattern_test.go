@@ -1,9 +1,11 @@
-package jobs
+package jobs_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/millrace-mq/millrace/api/jobs"
 )
 
 func TestPatternHidesIDsAndKeepsCodes(t *testing.T) {
@@ -26,9 +28,9 @@ func TestPatternHidesIDsAndKeepsCodes(t *testing.T) {
 		"HTTP/1.1 429, status:429, code=23505":                                      "HTTP/1.1 429, status:429, code=23505",
 		"s3: x509 in job 9 für \xff":                                                "s3: x509 in job <id> für \uFFFD",
 	} {
-		assert.Equal(t, "rejected: "+want, (&Letter{Reason: "rejected", Error: text}).Pattern())
+		assert.Equal(t, "rejected: "+want, (&jobs.Letter{Reason: "rejected", Error: text}).Pattern())
 	}
-	assert.Equal(t, "expired", (&Letter{Reason: "expired"}).Pattern())
+	assert.Equal(t, "expired", (&jobs.Letter{Reason: "expired"}).Pattern())
 }
 
 func TestPatternLosesOnlyAStack(t *testing.T) {
@@ -49,6 +51,6 @@ func TestPatternLosesOnlyAStack(t *testing.T) {
 		{traceback + invalid, invalid},
 		{"a.Failed\n\tat a.B(B.java:7)\nCaused by: a.Refused\n\tat a.C(C.java:7)", "a.Failed; caused by a.Refused"},
 	} {
-		assert.Equal(t, "rejected: "+c.want, (&Letter{Reason: "rejected", Error: c.text}).Pattern())
+		assert.Equal(t, "rejected: "+c.want, (&jobs.Letter{Reason: "rejected", Error: c.text}).Pattern())
 	}
 }

@@ -1,17 +1,18 @@
-package wait
+package wait_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestWaitersAreWokenOnceAndOnlyForWhatTheyWaitFor(t *testing.T) {
-	var l List
+	var l wait.List
 	var rung [3]int
-	var w [3]Waiter
+	var w [3]wait.Waiter
 	for i, index := range []uint64{5, 0, 9} {
 		w[i].Wake = func() { rung[i]++ }
 		ok, err := l.Park(&w[i], index)
@@ -31,9 +32,9 @@ func TestWaitersAreWokenOnceAndOnlyForWhatTheyWaitFor(t *testing.T) {
 }
 
 func TestNobodyParksInAListThatIsOver(t *testing.T) {
-	var l List
+	var l wait.List
 	n := 0
-	w := Waiter{Wake: func() { n++ }}
+	w := wait.Waiter{Wake: func() { n++ }}
 	_, err := l.Park(&w, 1<<60)
 	require.NoError(t, err)
 	require.Panics(t, func() { _, _ = l.Park(&w, 1) }, "it is parked already")
@@ -45,31 +46,31 @@ func TestNobodyParksInAListThatIsOver(t *testing.T) {
 }
 
 func TestParkedWaitersAreBounded(t *testing.T) {
-	var l List
-	list := make([]Waiter, Most+1)
-	for i := range Most {
+	var l wait.List
+	list := make([]wait.Waiter, wait.Most+1)
+	for i := range wait.Most {
 		_, err := l.Park(&list[i], 1)
 		require.NoError(t, err)
 	}
-	_, err := l.Park(&list[Most], 1)
+	_, err := l.Park(&list[wait.Most], 1)
 	require.ErrorIs(t, err, protocol.Quota)
-	require.Equal(t, Most, l.Len())
+	require.Equal(t, wait.Most, l.Len())
 }
 
 func TestOnlyWhoWaitsAloneIsServed(t *testing.T) {
-	var l List
+	var l wait.List
 	var calls string
 	wake, serve := func() { calls += "w" }, func() { calls += "s" }
-	both := Waiter{Wake: wake, Serve: serve}
+	both := wait.Waiter{Wake: wake, Serve: serve}
 	for _, c := range []struct {
-		waiters []Waiter
+		waiters []wait.Waiter
 		move    func()
 		want    string
 	}{
-		{[]Waiter{both}, l.Serve, "s"},
-		{[]Waiter{both, both}, l.Serve, "ww"},
-		{[]Waiter{{Wake: wake}}, l.Serve, "w"},
-		{[]Waiter{both}, l.End, "w"},
+		{[]wait.Waiter{both}, l.Serve, "s"},
+		{[]wait.Waiter{both, both}, l.Serve, "ww"},
+		{[]wait.Waiter{{Wake: wake}}, l.Serve, "w"},
+		{[]wait.Waiter{both}, l.End, "w"},
 	} {
 		calls = ""
 		for i := range c.waiters {

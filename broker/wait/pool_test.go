@@ -1,13 +1,15 @@
-package wait
+package wait_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/wait"
 )
 
 func TestAPoolHoldsEachOnceAndTellsWhenItIsFilled(t *testing.T) {
-	l := NewPool[int]()
+	l := wait.NewPool[int]()
 	require.Empty(t, l.Take())
 	l.Put(1)
 	l.Put(2)

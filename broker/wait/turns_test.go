@@ -1,17 +1,19 @@
-package wait
+package wait_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/wait"
 )
 
 func TestConsumersAreWokenInTheirOrderAndFullOnesPassedOver(t *testing.T) {
-	var w Turns
+	var w wait.Turns
 	var woken []int
-	list := make([]*Turn, 6)
+	list := make([]*wait.Turn, 6)
 	for i := range list {
-		list[i] = &Turn{Wake: func() { woken = append(woken, i) }}
+		list[i] = &wait.Turn{Wake: func() { woken = append(woken, i) }}
 		w.Add(list[i], i == 1 || i == 2)
 	}
 	w.Remove(list[3])

@@ -1,4 +1,4 @@
-package concurrent
+package concurrent_test
 
 import (
 	"errors"
@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 func TestErrorsBoundsConcurrencyAndKeepsOrder(t *testing.T) {
@@ -14,7 +16,7 @@ func TestErrorsBoundsConcurrencyAndKeepsOrder(t *testing.T) {
 	for workers, rounds := range map[int]time.Duration{0: 5, 1: 5, 2: 3, 5: 1, 9: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			require.Equal(t, results, Errors(results, workers, func(err error) error { time.Sleep(time.Second); return err }))
+			require.Equal(t, results, concurrent.Errors(results, workers, func(err error) error { time.Sleep(time.Second); return err }))
 			require.Equal(t, rounds*time.Second, time.Since(began), "%d workers", workers)
 		})
 	}

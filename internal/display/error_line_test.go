@@ -1,10 +1,12 @@
-package display
+package display_test
 
 import (
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 func TestErrorLineSurvivesEveryClip(t *testing.T) {
@@ -35,12 +37,12 @@ func TestErrorLineSurvivesEveryClip(t *testing.T) {
 		{"/app/pay.js:7\n  throw e;\n  ^\n\nTypeError: no total\n" + node + "\nNode.js v26.0.0", "TypeError: no total"},
 		{"syntax error\nSELECT FROM\n       ^\nHINT: name a column", "syntax error"},
 	} {
-		assert.Equal(t, c.want, ErrorLine(c.text))
+		assert.Equal(t, c.want, display.ErrorLine(c.text))
 		for _, limit := range []int{64, 256, 1024} {
-			short := ClipError(c.text, limit)
+			short := display.ClipError(c.text, limit)
 			assert.LessOrEqual(t, len(short), limit)
-			assert.Equal(t, c.want, ErrorLine(short), "%d bytes: %q", limit, short)
+			assert.Equal(t, c.want, display.ErrorLine(short), "%d bytes: %q", limit, short)
 		}
 	}
-	assert.Contains(t, ClipError(heading+python+"KeyError: 1", 256), heading+`  File "/app`, "the stack's start stays")
+	assert.Contains(t, display.ClipError(heading+python+"KeyError: 1", 256), heading+`  File "/app`, "the stack's start stays")
 }

@@ -1,4 +1,4 @@
-package lz4
+package lz4_test
 
 import (
 	"bytes"
@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/lz4"
 )
 
 // sample returns n bytes of literals and repeats whose lengths and distances vary over all magnitudes.
@@ -26,7 +28,7 @@ func sample(r *rand.Rand, n int) []byte {
 
 func encoded(t testing.TB, b []byte) []byte {
 	block := make([]byte, len(b)+len(b)/100+32)
-	n, err := Encode(b, block)
+	n, err := lz4.Encode(b, block)
 	require.NoError(t, err)
 	return block[:n]
 }
@@ -72,7 +74,7 @@ func decodeBytewise(src []byte, size int) (out []byte, ok bool) {
 func requireDecodersAgree(t *testing.T, block []byte, size int) {
 	want, valid := decodeBytewise(block, size)
 	got := bytes.Repeat([]byte{0xEE}, size+1)
-	_, err := Decode(block, got[:size])
+	_, err := lz4.Decode(block, got[:size])
 	require.Equal(t, valid, err == nil)
 	require.True(t, !valid || bytes.Equal(want, got[:size]))
 	require.EqualValues(t, 0xEE, got[size], "written beyond dst")
@@ -80,12 +82,12 @@ func requireDecodersAgree(t *testing.T, block []byte, size int) {
 
 func requireRoundTrip(t *testing.T, b []byte, room int) {
 	block, got := make([]byte, room), make([]byte, len(b))
-	n, err := Encode(b, block)
+	n, err := lz4.Encode(b, block)
 	if err != nil {
 		block = encoded(t, b)
 		n = len(block)
 	}
-	_, err = Decode(block[:n], got)
+	_, err = lz4.Decode(block[:n], got)
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(b, got))
 }

@@ -1,4 +1,4 @@
-package textfile
+package textfile_test
 
 import (
 	"runtime"
@@ -7,17 +7,19 @@ import (
 	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 func TestReadAllStopsAtItsLimit(t *testing.T) {
 	for _, limit := range []int{0, 1, 4 << 10, 100_000} {
 		text := strings.Repeat("x", limit)
-		got, err := ReadAll("input", iotest.HalfReader(strings.NewReader(text)), limit)
+		got, err := textfile.ReadAll("input", iotest.HalfReader(strings.NewReader(text)), limit)
 		require.NoError(t, err)
 		require.Equal(t, text, string(got))
 
 		longer := strings.NewReader(text + "12")
-		_, err = ReadAll("input", longer, limit)
+		_, err = textfile.ReadAll("input", longer, limit)
 		require.ErrorContains(t, err, "input is larger than the limit")
 		require.Equal(t, 1, longer.Len())
 	}
@@ -28,7 +30,7 @@ func TestDecodingUTF16TakesOnlyTheMemoryOfItsResult(t *testing.T) {
 	data := []byte("\xff\xfe" + strings.Repeat("x\x00", characters))
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	text := Decode(data)
+	text := textfile.Decode(data)
 	runtime.ReadMemStats(&after)
 	require.Len(t, text, characters)
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*characters))
@@ -36,9 +38,9 @@ func TestDecodingUTF16TakesOnlyTheMemoryOfItsResult(t *testing.T) {
 
 func TestCutLineAgreesWithLines(t *testing.T) {
 	rest := []byte("a\r\n\rb\n\nc\rd")
-	for _, want := range Lines(rest) {
+	for _, want := range textfile.Lines(rest) {
 		var line []byte
-		line, rest = CutLine(rest)
+		line, rest = textfile.CutLine(rest)
 		require.Equal(t, want, string(line))
 	}
 	require.Empty(t, rest)

@@ -1,4 +1,4 @@
-package textfile
+package textfile_test
 
 import (
 	"encoding/pem"
@@ -7,13 +7,15 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 func TestBlocksAfterAByteOrderMarkAreRead(t *testing.T) {
 	const block = "\ufeff-----BEGIN CERTIFICATE-----\r\nYQ==\r\n-----END CERTIFICATE-----\r\n"
 	file := filepath.Join(t.TempDir(), "chain.pem")
 	require.NoError(t, os.WriteFile(file, []byte(block+block), 0o600))
-	rest, err := ReadPEM(file)
+	rest, err := textfile.ReadPEM(file)
 	require.NoError(t, err)
 	for range 2 {
 		var b *pem.Block

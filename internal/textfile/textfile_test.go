@@ -1,10 +1,12 @@
-package textfile
+package textfile_test
 
 import (
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/textfile"
 )
 
 func TestTextIsDecoded(t *testing.T) {
@@ -19,7 +21,7 @@ func TestTextIsDecoded(t *testing.T) {
 		"\xfe\xff\x00a\xd8\x3d\xde\x00": "a😀",
 		"\xff\xfe" + strings.Repeat("\x3d\xd8\x00\xde", 20_000): strings.Repeat("😀", 20_000),
 	} {
-		require.Equal(t, want, string(Decode([]byte(input))))
+		require.Equal(t, want, string(textfile.Decode([]byte(input))))
 	}
 }
 
@@ -32,13 +34,13 @@ func TestOtherInputKeepsItsBytes(t *testing.T) {
 		"UTF-32":               "\xff\xfe\x00\x00a\x00\x00\x00",
 		"control character":    "\xfe\xff\x00\x01",
 	} {
-		require.Equal(t, input, string(Decode([]byte(input))), name)
+		require.Equal(t, input, string(textfile.Decode([]byte(input))), name)
 	}
 }
 
 func TestLineEndings(t *testing.T) {
-	require.Equal(t, []string{"a", "b", "c", "", "d", ""}, Lines([]byte("a\nb\r\nc\r\rd\r")))
+	require.Equal(t, []string{"a", "b", "c", "", "d", ""}, textfile.Lines([]byte("a\nb\r\nc\r\rd\r")))
 	for line, want := range map[string]string{"a": "a", "a\n": "a", "a\r\n": "a", "a\r": "a", "a\r\r\n": "a\r"} {
-		require.Equal(t, want, string(TrimLineEnding([]byte(line))))
+		require.Equal(t, want, string(textfile.TrimLineEnding([]byte(line))))
 	}
 }

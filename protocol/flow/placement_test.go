@@ -1,4 +1,4 @@
-package flow
+package flow_test
 
 import (
 	"testing"
@@ -6,20 +6,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 func TestStepsWithACodecAreRefusedOnlyIfTheyMustInherit(t *testing.T) {
-	p := Placement{Home: txn.Target{Topic: "t"}, Key: []byte("k"), Lane: protocol.LaneNormal}
+	p := flow.Placement{Home: txn.Target{Topic: "t"}, Key: []byte("k"), Lane: protocol.LaneNormal}
 	var b txn.Builder
 	require.NoError(t, b.Add(p.Home, protocol.Prelude{}, nil, []byte("step"), nil))
 	outputs := b.Outputs()
-	then := &Ending{Kind: KindThen}
+	then := &flow.Ending{Kind: flow.KindThen}
 	require.True(t, p.Changes(outputs, then))
 
 	outputs[0].Frames[protocol.HeaderSize] |= 3 << 4 // an application's codec
 	require.False(t, p.Changes(outputs, then))
-	require.False(t, p.Changes(nil, &Ending{Kind: KindBatch, Callback: outputs[0].Frames}))
+	require.False(t, p.Changes(nil, &flow.Ending{Kind: flow.KindBatch, Callback: outputs[0].Frames}))
 
 	p.MustInherit = true
 	require.True(t, p.Changes(outputs, then))
@@ -36,7 +37,7 @@ func TestDelayedAndImmediateStepsReachAnotherNodeTogether(t *testing.T) {
 		sent := txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: frames}}}
 		return new(txn.Delivery).Decode(sent.AppendTo(nil))
 	}
-	frames := Address(b.Outputs()[0].Frames, Recipient(7), true)
+	frames := flow.Address(b.Outputs()[0].Frames, flow.Recipient(7), true)
 	require.NoError(t, relay(frames))
 	require.Error(t, relay(frames[:len(frames)-1]))
 }

@@ -1,4 +1,4 @@
-package jobwire
+package jobwire_test
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 func TestRoundsFollowTheKeys(t *testing.T) {
@@ -20,10 +21,10 @@ func TestRoundsFollowTheKeys(t *testing.T) {
 		"very many keys":     {[]int{100_000, 1}, 1000, 0, []int{0, 1000, 0, 23, 1, 1}},
 		"one round is saved": {[]int{2, 3}, 9, 3, []int{1, 3, 1, 3, 1, 3, 0, 4, 0, 2}},
 	} {
-		var r Rounds
+		var r jobwire.Rounds
 		for i, keys := range c.keys {
 			status := protocol.PoolStatus{Ready: [protocol.Lanes]uint32{1 << 20}}
-			PackKeys(&status, [protocol.Lanes]int{keys, keys})
+			jobwire.PackKeys(&status, [protocol.Lanes]int{keys, keys})
 			require.Positive(t, int32(status.Ready[0]), "as a released 32-bit client reads it")
 			require.Equal(t, [protocol.Lanes]uint32{1<<16 - 1}, r.Report(i, &status))
 		}
@@ -38,7 +39,7 @@ func TestRoundsFollowTheKeys(t *testing.T) {
 }
 
 func TestPartitionKeepsItsTurnWhileAnotherIsRefilled(t *testing.T) {
-	var r Rounds
+	var r jobwire.Rounds
 	var served [2]int
 	for range 10 {
 		// Partition 0 gets one job at a time, and the consumer also picks while it is empty.

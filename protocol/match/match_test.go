@@ -1,4 +1,4 @@
-package match
+package match_test
 
 import (
 	"math/rand/v2"
@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol/match"
 )
 
 func TestSearchAgreesWithComparingEveryValue(t *testing.T) {
@@ -22,9 +24,9 @@ func TestSearchAgreesWithComparingEveryValue(t *testing.T) {
 		for range 1 + rng.IntN(30) {
 			values = append(values, word(1)+strings.Repeat("*", rng.IntN(2)))
 		}
-		p, err := Parse("h=" + strings.Join(values, ","))
+		p, err := match.Parse("h=" + strings.Join(values, ","))
 		require.NoError(t, err)
-		var marked ValueSet
+		var marked match.ValueSet
 		unmatched := slices.Compact(slices.Sorted(slices.Values(values)))
 		for range 10 {
 			header := word(0)
@@ -42,20 +44,20 @@ func TestSearchAgreesWithComparingEveryValue(t *testing.T) {
 }
 
 func TestMatchingAllocatesNothing(t *testing.T) {
-	p, err := Parse("h=a,b*,c")
+	p, err := match.Parse("h=a,b*,c")
 	require.NoError(t, err)
-	value, marked := []byte(strings.Repeat("b", 100)), new(ValueSet)
+	value, marked := []byte(strings.Repeat("b", 100)), new(match.ValueSet)
 	require.Zero(t, testing.AllocsPerRun(10, func() { p.Mark(value, marked) }))
 }
 
 func TestRefusalsSuggestFiltersThatWork(t *testing.T) {
 	refusal := func(written string) string {
-		err := RefuseForeign(written)
+		err := match.RefuseForeign(written)
 		require.Error(t, err, written)
-		escaped := Escaped(written)
-		require.NoError(t, RefuseForeign(escaped))
-		require.True(t, Same(written, escaped), escaped)
-		require.Equal(t, written, Stored(escaped))
+		escaped := match.Escaped(written)
+		require.NoError(t, match.RefuseForeign(escaped))
+		require.True(t, match.Same(written, escaped), escaped)
+		require.Equal(t, written, match.Stored(escaped))
 		return err.Error()
 	}
 	for written, meant := range map[string]string{
@@ -75,8 +77,8 @@ func TestRefusalsSuggestFiltersThatWork(t *testing.T) {
 		_, suggested, _ := strings.Cut(refusal(written), "you probably mean ")
 		suggested, _, _ = strings.Cut(suggested, ";")
 		require.Equal(t, meant, suggested, written)
-		require.NoError(t, RefuseForeign(suggested))
-		p, err := Parse(suggested)
+		require.NoError(t, match.RefuseForeign(suggested))
+		p, err := match.Parse(suggested)
 		require.NoError(t, err)
 		require.True(t, p.Matches([]byte("order.placed")), suggested)
 	}
@@ -84,19 +86,19 @@ func TestRefusalsSuggestFiltersThatWork(t *testing.T) {
 		require.Contains(t, refusal(written), "only exact values and prefixes", written)
 	}
 	for _, plain := range []string{"", "-", "type=*", "type=order.*,a b", "lang=c#,c++", "type=application/ld+json", "name=o'brien", `type=a\,b`} {
-		require.NoError(t, RefuseForeign(plain), plain)
-		require.Equal(t, plain, Stored(plain))
+		require.NoError(t, match.RefuseForeign(plain), plain)
+		require.Equal(t, plain, match.Stored(plain))
 	}
 	require.Contains(t, refusal(`type=a\\|b`), `write a\\\|b`)
-	_, err := Parse(`type=order\..*`)
+	_, err := match.Parse(`type=order\..*`)
 	require.ErrorContains(t, err, "escapes nothing")
 }
 
 func TestNarrows(t *testing.T) {
 	for _, pair := range [][2]string{{"", "h=*"}, {"h=a,b", "h=a"}, {"h=a*", "h=a,ab*"}, {"h=a", "g=a"}} {
-		require.True(t, Narrows(pair[0], pair[1]), pair)
+		require.True(t, match.Narrows(pair[0], pair[1]), pair)
 	}
 	for _, pair := range [][2]string{{"h=a", "-"}, {"h=a", "h=b,a"}, {"h=ab*,ac", "h=a*"}} {
-		require.False(t, Narrows(pair[0], pair[1]), pair)
+		require.False(t, match.Narrows(pair[0], pair[1]), pair)
 	}
 }

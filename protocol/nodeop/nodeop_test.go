@@ -1,4 +1,4 @@
-package nodeop
+package nodeop_test
 
 import (
 	"go/ast"
@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/nodeop"
 )
 
 func reserved(op protocol.Opcode) bool { return op >= 0xB0 && op <= 0xB4 || op >= 0xC4 && op <= 0xFF }
@@ -34,5 +35,5 @@ func TestNodeOpcodesAreReservedAndDistinct(t *testing.T) {
 			names[op] = name
 		}
 	}
-	require.Equal(t, "Attach", names[Attach])
+	require.Equal(t, "Attach", names[nodeop.Attach])
 }

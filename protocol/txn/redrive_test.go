@@ -1,4 +1,4 @@
-package txn
+package txn_test
 
 import (
 	"testing"
@@ -7,17 +7,18 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
+	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 func TestLettersCountAsRedrivenOnlyIfEachHasACopyInOneTopic(t *testing.T) {
 	redriven, err := protocol.Headers(nil).Append(jobwire.HeaderRedriven, []byte("1"))
 	require.NoError(t, err)
 	reason := func(headers protocol.Headers, topics ...string) string {
-		var b Builder
+		var b txn.Builder
 		for _, topic := range topics {
-			require.NoError(t, b.Add(Target{Topic: topic}, protocol.Prelude{}, nil, []byte("v"), headers))
+			require.NoError(t, b.Add(txn.Target{Topic: topic}, protocol.Prelude{}, nil, []byte("v"), headers))
 		}
-		return RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Outputs())
+		return txn.RedriveReason([]protocol.SettleItem{{Records: 2}}, b.Outputs())
 	}
 	require.Equal(t, jobwire.ReasonRedriven+"a", reason(redriven, "a", "a"))
 	require.Empty(t, reason(redriven, "a"))

@@ -1,10 +1,12 @@
-package promtest
+package promtest_test
 
 import (
 	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/test/promtest"
 )
 
 const good = `# HELP a_total Things, "quoted" \\ and\nlong.
@@ -23,7 +25,7 @@ h_seconds_count{op="r"} 4
 `
 
 func TestTextIsRead(t *testing.T) {
-	text, err := Parse(good)
+	text, err := promtest.Parse(good)
 	require.NoError(t, err)
 	require.Equal(t, 3.0, text.Value("a_total", "x", "a\"b\\c\nd", "y", "2"))
 	require.Equal(t, -1.5e6, text.Value("g_bytes"))
@@ -63,7 +65,7 @@ func TestWhatIsNotRightIsRefused(t *testing.T) {
 		"plain line":          histogram + "h 1\n",
 		"unknown type":        "# HELP s A.\n# TYPE s summary\ns 1\n",
 	} {
-		_, err := Parse(text)
+		_, err := promtest.Parse(text)
 		require.Error(t, err, name)
 	}
 }

@@ -1,10 +1,11 @@
-package flows
+package flows_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/flows"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,6 +16,6 @@ func TestDeadStepsCostAPublishNoAllocation(t *testing.T) {
 	}
 	compressed, shrunk := protocol.AppendLZ4(nil, batch.Seal(), nil)
 	require.True(t, shrunk)
-	var c CopyFinder
+	var c flows.CopyFinder
 	require.Zero(t, testing.AllocsPerRun(10, func() { c.Find(compressed, nil) }))
 }

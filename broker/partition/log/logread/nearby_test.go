@@ -1,4 +1,4 @@
-package logread
+package logread_test
 
 import (
 	"errors"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -36,13 +37,13 @@ func logOf(t *testing.T, sizes ...int) *storage.Log {
 func TestASearchWidensUntilItHasAMatch(t *testing.T) {
 	log := logOf(t, make([]int, 12)...)
 	var records, frames []uint64
-	require.NoError(t, ScanRecordsNear(t.Context(), log, timeOf(6), func(r *protocol.Record) bool {
+	require.NoError(t, logread.ScanRecordsNear(t.Context(), log, timeOf(6), func(r *protocol.Record) bool {
 		records = append(records, r.Offset)
 		return r.Offset == 2
 	}))
 	require.Equal(t, []uint64{5, 6, 4, 7, 2, 3, 8, 9}, records, "the step with the match is completed")
 
-	require.NoError(t, ScanFramesNear(t.Context(), log, timeOf(6), SearchBytes, func(f protocol.Frame) bool {
+	require.NoError(t, logread.ScanFramesNear(t.Context(), log, timeOf(6), logread.SearchBytes, func(f protocol.Frame) bool {
 		frames = append(frames, f.Header().Offset())
 		return f.Header().Offset() == 2
 	}))
@@ -50,17 +51,17 @@ func TestASearchWidensUntilItHasAMatch(t *testing.T) {
 }
 
 func TestEachSideOfASearchHasHalfOfItsLimit(t *testing.T) {
-	const large = SearchBytes / 4
+	const large = logread.SearchBytes / 4
 	log := logOf(t, 0, 0, large, large, 0, 0, 0, 0, 0, 0)
 	want := []uint64{3, 4, 2, 5, 6, 7, 8, 9}
 	var records, frames []uint64
-	require.NoError(t, ScanRecordsNear(t.Context(), log, timeOf(4), func(r *protocol.Record) bool {
+	require.NoError(t, logread.ScanRecordsNear(t.Context(), log, timeOf(4), func(r *protocol.Record) bool {
 		records = append(records, r.Offset)
 		return false
 	}))
 	require.Equal(t, want, records)
 
-	require.NoError(t, ScanFramesNear(t.Context(), log, timeOf(4), SearchBytes, func(f protocol.Frame) bool {
+	require.NoError(t, logread.ScanFramesNear(t.Context(), log, timeOf(4), logread.SearchBytes, func(f protocol.Frame) bool {
 		frames = append(frames, f.Header().Offset())
 		return false
 	}))
