@@ -66,7 +66,7 @@ SIM_MODULES = . gateway
 IN_WORKSPACE = $(GO) -C gateway
 
 # The packages that make test runs with the ordinary runtime. EXCEPT names one more tree to leave out.
-ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
+ORDINARY = $$($(IN_WORKSPACE) list work | grep -v -E '/(test/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)' $(DROP_LONG))
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := $(addprefix ../,test/docstest test/integration cmd/millrace storage test/crash \
@@ -79,8 +79,11 @@ SEEDED_TESTS = for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAG
 ifeq ($(ALL),yes)
 TEST_SIMULATION = $(if $(filter no,$(SIMULATION)),,$(SEEDED_TESTS))
 else
-TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -short ./test/sim/... ../test/sim/...
-SKIP_LONG       = -skip "^($$(grep '^Test' '$(CURDIR)/.ci/long.txt' | paste -s -d '|' -))$$"
+# .ci/long.txt explains what is left out.
+TEST_SIMULATION = $(IN_WORKSPACE) test $(TESTFLAGS) -tags skiplong -short ../test/sim
+SKIP_LONG       = -tags skiplong -skip "^($$(grep '^Test' .ci/long.txt | paste -s -d '|' -))$$"
+DROP_LONG       = | grep -v -E "/millrace/($$(grep '^[a-z]' .ci/long.txt | paste -s -d '|' -))$$"
+test: export TEST_ONE_LAYOUT := 1
 endif
 
 # The programs are built first. Otherwise the first test that needs one would compile the same packages as go test.

@@ -91,7 +91,7 @@ func (a *api) as(user, password string) *api {
 func TestEveryRouteNeedsCredentials(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		var open []string
-		for _, line := range httpapi.Patterns() {
+		for _, line := range s.routes() {
 			r := s.do(strings.NewReplacer("{partition}", "0", "{ticket}", "1", "{", "", "}", "").Replace(line))
 			if r.StatusCode != http.StatusUnauthorized {
 				open = append(open, line)
@@ -99,7 +99,7 @@ func TestEveryRouteNeedsCredentials(t *testing.T) {
 			}
 			require.Contains(t, r.problem(401, "UNAUTHENTICATED", "").Header.Get("WWW-Authenticate"), "Bearer")
 		}
-		require.Equal(t, []string{"POST /v1/login", "POST /v1/logout", "GET /v1/openapi.json"}, open)
+		require.Equal(t, []string{"GET /v1/openapi.json", "POST /v1/login", "POST /v1/logout"}, open)
 	})
 }
 

@@ -75,19 +75,6 @@ func TestALongLineWithoutTheRightToWriteGetsItsRefusal(t *testing.T) {
 	})
 }
 
-func TestALongLineTakesItsMemoryBeforeItIsRead(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		line := `{"value_base64":"` + strings.Repeat("eHh4", 13_000_000/3) + `"}` // takes 41.3 MiB
-		a.topic("t", 1)
-		a.ok("PATCH /v1/topics/t", `{"settings":{"max_message_bytes":13000100}}`)
-		require.NoError(t, a.server.Occupy((256-42)<<20))
-		a.ok(postBatch, line)
-		require.NoError(t, a.server.Occupy(1<<20))
-		a.announceBatch(len(line)).problem(429, "THROTTLED", "")
-		a.sendWholeBatch("", 17).problem(429, "THROTTLED", "")
-	})
-}
-
 func TestABatchOfOneLineHasTheLimitOfItsTopic(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		line := `{"id":"x","value_base64":"` + strings.Repeat("eHh4", 13_000_000/3) + `"}`

@@ -69,49 +69,6 @@ func TestFinishedJobsArePagedOnce(t *testing.T) {
 	})
 }
 
-func TestFinishedJobsAreFoundBeforeALongBacklog(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.topic("t", 1)
-		a.fill("t", 12_000)
-		a.ok("POST"+q+"/nack", a.ok("POST"+q+"/receive").receipts(`"delay":"1h"`))
-		a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=2").receipts())
-		a.server.ExamineAtMost(100)
-		a.ok("GET"+q+"/finished").has("jobs.*.value", "2 1").has("next", "")
-	})
-}
-
-func TestListsSelectByHeader(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.topic("t", 1)
-		a.publishTypes("", "order.paid", "user.created", "user.deleted", "order.sent")
-		a.publishTypes("&delay=1h", "user.reminded", "order.reminded")
-		a.ok("POST /v1/topics/t/messages", "untyped")
-		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
-		const orders = "?match=type=order.*"
-		a.ok("GET /v1/topics/t/messages"+orders).has("*.value", "order.paid order.sent")
-		a.ok("GET /v1/topics/t/delayed/messages"+orders).has("messages.*.value", "order.reminded")
-		a.ok("GET"+q+"/messages"+orders).has("messages.*.value", "order.paid order.sent").has("next", "")
-
-		// A page that has examined enough ends without a match, and the next one continues.
-		a.server.ExamineAtMost(1)
-		a.ok("GET"+q+"/messages"+orders+"&after=t/0@0").has("messages", "[]").has("next", "t/0@1")
-		require.Equal(t, []string{"order.paid", "order.sent"}, a.pages("GET"+q+"/messages"+orders, "messages.*.value"))
-		require.Equal(t, []string{"order.reminded"}, a.pages("GET /v1/topics/t/delayed/messages"+orders, "messages.*.value"))
-		a.server.ExamineAtMost(100)
-
-		a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive?max=5").receipts(`"reason":"bad"`))
-		testenv.Sleep(time.Second)
-		a.ok("GET /v1/topics/t/dead-letters"+orders).has("dead_letters.*.value", "order.paid order.sent")
-		a.ok("GET /v1/topics/t/dead-letters/reasons"+orders).has("reasons.*.count", "2").has("reasons.0.queues.*", "q")
-		a.ok("POST /v1/topics/t/dead-letters/drop", `{"match":"type=order.*"}`).has("moved", "2")
-		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.*.value", "user.created user.deleted untyped")
-
-		for _, list := range []string{"/messages", "/delayed/messages", "/dead-letters", "/queues/q/messages", "/queues/q/finished"} {
-			a.do("GET /v1/topics/t"+list+"?match=type").problem(400, "BAD_REQUEST", "HEADER=VALUE")
-		}
-	})
-}
-
 func TestEachHTTPConnectionCountsAsAClient(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		before := a.stat("connections_clients")

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // runElsewhere runs a test standalone and in a cluster. other has nothing in common with a but the topics.
@@ -19,6 +20,7 @@ func runElsewhere(t *testing.T, test func(t *testing.T, a, other *api)) {
 		run(t, func(t *testing.T, a *api) { test(t, a, serve(t, a.broker)) })
 	})
 	t.Run("cluster", func(t *testing.T) {
+		soak.FurtherLayout(t)
 		runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) { test(t, on[0], on[1]) })
 	})
 }

@@ -16,9 +16,9 @@ import (
 )
 
 // examplePaths returns every route with t as its topic, q as its queue and g as its group.
-func examplePaths() (lines []string) {
+func (a *api) examplePaths() (lines []string) {
 	fill := strings.NewReplacer("{topic}", "t", "{queue}", "q", "{group}", "g", "{name}", "n", "{partition}", "0", "{ticket}", "1")
-	for _, line := range httpapi.Patterns() {
+	for _, line := range a.routes() {
 		lines = append(lines, fill.Replace(line))
 	}
 	return lines
@@ -28,7 +28,7 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.fill("t", 1)
 		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
-		for _, line := range examplePaths() {
+		for _, line := range a.examplePaths() {
 			a.do(line+"?surplus=1").problem(400, "BAD_REQUEST", `"surplus"`)
 			if line == postBatch {
 				require.Contains(t, a.do(line, `{"value":1,"surplus":true}`).get("results.0.error.detail"), `"surplus"`)

@@ -88,16 +88,6 @@ func TestBusiestKeysOfLargeMessagesAreThoseOfTheLatest(t *testing.T) {
 	})
 }
 
-func TestBusiestKeysAreCountedTwiceAtOnceAtMost(t *testing.T) {
-	runWithKeys(t, func(a *api, _ *client.Client, _ putKeys) {
-		a.server.AddKeyCounts(2)
-		a.do(getKeys).problem(429, "THROTTLED", "already counting keys")
-		a.server.AddKeyCounts(-1)
-		a.ok(getKeys)
-		a.ok(getKeys)
-	})
-}
-
 func TestBusiestKeysNameThePartitionThatTakesTooLong(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -131,36 +131,6 @@ func TestFilteredPagesOfGroupsMissNone(t *testing.T) {
 	})
 }
 
-func TestASearchOfDeadLettersContinuesOnTheNextPage(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.topic("t", 1)
-		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
-		a.fill("t", 3)
-		for _, reason := range []string{"a", "a", "b"} {
-			a.ok("POST"+q+"/dead", a.ok("POST"+q+"/receive").receipts(`"reason":"only `+reason+`"`))
-		}
-		testenv.Sleep(time.Second)
-		a.server.ExamineAtMost(2)
-		a.ok("GET /v1/topics/t/dead-letters?reason=only+b").has("dead_letters", "[]").has("next", "t.dlq/0@1")
-		require.Equal(t, []string{"2"}, a.pages("GET /v1/topics/t/dead-letters?reason=only+b", "dead_letters.*.value"))
-	})
-}
-
-func TestAPageExaminesABoundedNumberOfGroupsOrTopics(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		for i, topic := range []string{"a", "b", "c"} {
-			a.topic(topic, 1)
-			a.ok("POST /v1/topics/"+topic+"/queues", `{"name":"q","dead_letter":"-"}`)
-			a.ok(fmt.Sprint("POST /v1/groups/g", i, "/seek"), `{"topic":"`+topic+`","to":0}`)
-		}
-		a.server.ExamineAtMost(2)
-		a.ok("GET /v1/groups?topic=c").has("groups", "[]").has("next", "g1")
-		require.Equal(t, []string{"g2"}, a.pages("GET /v1/groups?topic=c", "groups.*.name"))
-		a.ok("GET /v1/queues").has("queues.*.topic", "a b").has("next", "b")
-		require.Equal(t, []string{"a", "b", "c"}, a.pages("GET /v1/queues?limit=9", "queues.*.topic"))
-	})
-}
-
 func TestEveryListPagesThroughEachItemOnce(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		for _, topic := range []string{"t", "t-2", "u"} {

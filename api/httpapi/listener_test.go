@@ -34,7 +34,7 @@ func TestRightsAreCheckedBeforeAnythingIsParsed(t *testing.T) {
 		require.NoError(t, err)
 		nobody := s.token("nobody")
 		var open []string
-		for _, line := range examplePaths() {
+		for _, line := range s.examplePaths() {
 			if r := nobody.do(line+"?%zz", "{"); r.StatusCode != http.StatusBadRequest {
 				r.problem(403, "DENIED", "which user nobody does not have")
 			} else {

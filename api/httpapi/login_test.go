@@ -219,49 +219,6 @@ func (a *api) startWaits() (ended func()) {
 	}
 }
 
-func TestEveryEndOfACredentialEndsItsWaitingRequests(t *testing.T) {
-	for _, end := range []string{"logout", "age", "65th login", "token of a login", "token", "password"} {
-		t.Run(end, func(t *testing.T) {
-			runSecured(t, func(t *testing.T, s secured) {
-				s.as("root", password).topic("t", 2)
-				token, id, err := s.admin.NewToken(t.Context(), "root", time.Time{})
-				require.NoError(t, err)
-				body := `{"token":"` + token + `"}`
-				cookie := s.ok("POST /v1/login", body).Cookies()[0]
-				require.Equal(t, 12*3600, cookie.MaxAge)
-				require.Empty(t, cookie.Path, "it must follow a proxy's prefix")
-				a := s.with("Cookie", cookie.Name+"="+cookie.Value)
-				switch end {
-				case "age":
-					s.server.AgeCredentials(12*time.Hour - 2500*time.Millisecond)
-				case "65th login":
-					testenv.Sleep(time.Second)
-					for range 63 {
-						s.ok("POST /v1/login", body)
-					}
-				case "token":
-					a = s.with("Authorization", "Bearer "+token)
-				case "password":
-					a = s.as("root", password)
-				}
-				ended := a.startWaits()
-				switch end {
-				case "logout":
-					a.ok("POST /v1/logout")
-				case "65th login":
-					s.ok("POST /v1/login", body)
-				case "token", "token of a login":
-					err = s.admin.DeleteToken(t.Context(), "root", id)
-				case "password":
-					_, err = s.broker.Client(client.Token(token)).PutUser(t.Context(), "root", access.UserChange{Password: new("")})
-				}
-				require.NoError(t, err)
-				ended()
-			})
-		})
-	}
-}
-
 func TestALogoutEndsWaitingRequestsOnAnotherNode(t *testing.T) {
 	runLoginCluster(t, clustertest.Options{}, func(t *testing.T, c *loginCluster) {
 		c.on[0].as("root", password).topic("t", 3)

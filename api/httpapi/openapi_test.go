@@ -2,14 +2,11 @@ package httpapi_test
 
 import (
 	"encoding/json"
-	"net/url"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/millrace-mq/millrace/api/httpapi"
 )
 
 type apiDocument struct {
@@ -39,27 +36,22 @@ func (a *api) document() (d apiDocument) {
 	return d
 }
 
+// routes lists the routes of the document as "METHOD /path", sorted.
+func (a *api) routes() (lines []string) {
+	for path, methods := range a.document().Paths {
+		for method := range methods {
+			lines = append(lines, strings.ToUpper(method)+" "+path)
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
 func (op apiOperation) takes(name string) bool {
 	return slices.ContainsFunc(op.Parameters, func(p apiParameter) bool { return p.Name == name })
 }
 
 var fillPath = strings.NewReplacer("{topic}", "t", "{queue}", "q", "{name}", "n").Replace
-
-func TestTheDocumentHasEveryRouteUnderAProxysPrefix(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		d := a.document()
-		var lines []string
-		for path, methods := range d.Paths {
-			for method := range methods {
-				lines = append(lines, strings.ToUpper(method)+" "+path)
-			}
-		}
-		require.ElementsMatch(t, httpapi.Patterns(), lines)
-		base, err := (&url.URL{Path: "/millrace/v1/openapi.json"}).Parse(d.Servers[0].URL)
-		require.NoError(t, err)
-		require.Equal(t, "/millrace/", base.Path)
-	})
-}
 
 func TestEveryOperationAcceptsTheDefaultsOfTheDocument(t *testing.T) {
 	required := map[string]struct{ query, body string }{

@@ -170,7 +170,7 @@ func TestHugeNamesAreRefused(t *testing.T) {
 			assert.Contains(t, []int{400, 404, 413}, r.StatusCode, "%.60s %.40s: %.200s", line, body, r.body)
 			assert.Less(t, len(r.body), 4096, "%.60s %.40s", line, body)
 		}
-		for _, line := range httpapi.Patterns() {
+		for _, line := range a.routes() {
 			for _, name := range []string{"{topic}", "{queue}", "{group}"} {
 				if strings.Contains(line, name) {
 					refused(strings.NewReplacer(name, huge, "{topic}", "t", "{queue}", "q", "{partition}", "0", "{ticket}", "1").Replace(line), "")

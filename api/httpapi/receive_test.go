@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // runQueue runs a test on a topic t with one and with six partitions, and on three nodes, where it receives on one node
@@ -27,6 +28,7 @@ func runQueue(t *testing.T, test func(t *testing.T, a, b *api, disturb func())) 
 		})
 	}
 	t.Run("three nodes", func(t *testing.T) {
+		soak.FurtherLayout(t)
 		runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
 			test(t, on[1], on[2], func() {
 				testenv.Sleep(100 * time.Millisecond) // a lease is sent before it is replicated

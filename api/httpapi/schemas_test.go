@@ -132,15 +132,3 @@ func TestNoticesLeaveTheHealthReportOK(t *testing.T) {
 		a.ok("GET /v1/health").has("ok", "true").has("notices.0", "held")
 	}, func(o *httpapi.Options) { o.Notices = func() []string { return []string{"held"} } })
 }
-
-func TestASchemaCheckCountsTowardsTheBudget(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		const check, body = "POST /v1/topics/t/schema/check", `{"schema":true}`
-		a.topic("t", 1)
-		require.NoError(t, a.server.Occupy(200<<20))
-		a.ok(check, body)
-		require.NoError(t, a.server.Occupy(50<<20))
-		a.ok("POST /v1/topics/t/messages", body)
-		a.do(check, body).problem(429, "THROTTLED", "")
-	})
-}

@@ -135,30 +135,6 @@ func TestTraceByKeyDoesNotReplayTheLogAfterADelayedMessage(t *testing.T) {
 	})
 }
 
-func TestSearchFindsAKeyInAllTopics(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
-		on[0].topic("u", 2)
-		on[0].ok("POST /v1/topics/t/messages?key=k&partition=4", "done")
-		on[0].receiveAll(1, "ack")
-		on[0].ok("POST /v1/topics/t/messages?key=kk&partition=4", "other")
-		on[0].ok("POST /v1/topics/u/messages?key=k&partition=0&delay=1h", "later")
-		on[0].ok("POST /v1/topics/u/messages?key=k&partition=1", "new")
-		for _, a := range on {
-			a.ok("GET /v1/search?key=k").has("matches.*.topic", "t u u").has("matches.*.value", "done new").has("matches.*.offset", "0 0").
-				has("matches.*.queues.*.state", "acked").has("partitions", "8").has("incomplete", "[]")
-		}
-		require.Equal(t, "4 0 1", on[1].allPages("GET /v1/search?key=k&limit=1", "matches.*.partition"))
-		on[1].ok("GET /v1/search?key=k&depth=1").has("matches.*.topic", "u u")
-		on[1].server.ExamineAtMost(3)
-		on[1].ok("GET /v1/search?key=k").has("matches", "[]").has("next", "t/2")
-		require.Equal(t, "4 0 1", on[1].allPages("GET /v1/search?key=k", "matches.*.partition"))
-
-		on[0].lines().ok("POST /v1/topics/u/messages?partition=1", strings.Fields(times(21, `{"key":"hot","value":"v"}`))...)
-		on[2].ok("GET /v1/search?key=hot").has("matches.*.topic", times(20, "u")).has("incomplete.*.partition", "1")
-		on[2].do("GET /v1/search?key=k&after=t").problem(400, "BAD_REQUEST", "after")
-	})
-}
-
 func TestSearchAndDelayedValuesNeedTheRightToRead(t *testing.T) {
 	runSecured(t, func(t *testing.T, s secured) {
 		root, viewer := s.as("root", password), s.as("viewer", password)
@@ -173,19 +149,5 @@ func TestSearchAndDelayedValuesNeedTheRightToRead(t *testing.T) {
 		viewer.ok("GET /v1/topics/secret/delayed/messages").has("messages.*.messages", "1").has("messages.*.value", "").has("messages.*.key", "")
 		viewer.do("GET /v1/topics/secret/delayed/0/2").problem(403, "DENIED", "read")
 		s.as("app", password).do("GET /v1/search?key=k").problem(403, "DENIED", "read")
-	})
-}
-
-func TestCronOfAllTopicsIsPaged(t *testing.T) {
-	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
-		on[0].topic("a", 1)
-		on[0].topic("empty", 1)
-		for _, name := range []string{"a/cron/x", "a/cron/y", "t/cron/z"} {
-			on[0].ok("PUT /v1/topics/"+name, `{"cron":"@daily"}`)
-		}
-		on[1].ok("GET /v1/cron").has("schedules.*.topic", "a a t").has("unavailable", "[]")
-		require.Equal(t, "x y z", on[2].allPages("GET /v1/cron?limit=1", "schedules.*.name"))
-		on[2].server.ExamineAtMost(1)
-		require.Equal(t, "x y z", on[2].allPages("GET /v1/cron?limit=100", "schedules.*.name"))
 	})
 }

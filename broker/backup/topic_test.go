@@ -30,6 +30,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // site is a running standalone broker or cluster.
@@ -93,7 +94,10 @@ func clusterSite(t *testing.T, o clustertest.Options) *site {
 
 func onEachSite(t *testing.T, test func(*site)) {
 	t.Run("standalone", func(t *testing.T) { testenv.Run(t, func(t *testing.T) { test(standaloneSite(t, nil)) }) })
-	t.Run("cluster", func(t *testing.T) { testenv.Run(t, func(t *testing.T) { test(clusterSite(t, clustertest.Options{})) }) })
+	t.Run("cluster", func(t *testing.T) {
+		soak.FurtherLayout(t)
+		testenv.Run(t, func(t *testing.T) { test(clusterSite(t, clustertest.Options{})) })
+	})
 }
 
 func (s *site) restore(archive []byte, topic string, flags ...string) outcome {

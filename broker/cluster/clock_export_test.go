@@ -1,3 +1,5 @@
+//go:build !skiplong
+
 package cluster
 
 // RemovesByAge reports what retention, TTL and idle queues ask the clock before they remove anything.

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // eightDays is more than the default retention.
@@ -232,7 +233,7 @@ func TestClocksThatDriftApartAreReported(t *testing.T) {
 
 // In a cluster of one node, or when all nodes get the same wrong time, the rules of a standalone broker apply.
 func TestJumpOfAllClocksFiresDelaysAndRemovesNothing(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			run(t, func(t *testing.T, c *clustertest.Cluster) {
 				n := soleReplica(t, c)

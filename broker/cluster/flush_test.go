@@ -11,7 +11,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/cluster"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
-	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -51,17 +50,6 @@ func TestMarkOfARemovedNodeIsDurable(t *testing.T) {
 	}})
 }
 
-// Otherwise a power cut could bring back a rolled-back replica without its mark of damage.
-func TestDistrustLastsUntilTheRaftStateIsFlushed(t *testing.T) {
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		member := c.Nodes[0].Member
-		c.Nodes[0].Stop() // which makes the flush fail
-		trusted, err := member.AdmitAfterDistrust()
-		require.ErrorIs(t, err, storage.ErrClosed)
-		require.False(t, trusted)
-	})
-}
-
 // If the mark returned after a power cut, the edit would be proposed again and could undo later changes.
 func TestOfflineEditIsProposedOnlyOnceItsMarkIsDurablyRemoved(t *testing.T) {
 	var failing atomic.Bool
@@ -88,12 +76,4 @@ func TestOfflineEditIsProposedOnlyOnceItsMarkIsDurablyRemoved(t *testing.T) {
 			require.Equal(t, "root", u.Name)
 		}
 	}, options)
-}
-
-func TestSeedThatAnEarlierAttemptMovedIsFlushed(t *testing.T) {
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		disk := vfs.NewMem()
-		require.NoError(t, c.Nodes[0].Member.AdoptMovedSeed(disk))
-		disktest.RequireDurable(t, disk, ".")
-	}, clustertest.Options{Nodes: 1})
 }

@@ -9,26 +9,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/protocol/adminwire"
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
-
-func TestNothingIsRemovedByAgeRightAfterTheTimeIsSetBack(t *testing.T) {
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		first := c.Nodes[0]
-		c.Await("a confirmed clock", first.Member.RemovesByAge)
-		for _, n := range c.Nodes {
-			n.SkewClock(-time.Hour)
-		}
-		testenv.Sleep(4 * time.Second)
-		require.Equal(t, adminwire.ClockAgreed, clockIn(first.Status(""), first).State)
-		require.False(t, first.Member.RemovesByAge())
-		testenv.Sleep(3 * time.Second)
-		require.True(t, first.Member.RemovesByAge())
-	})
-}
 
 // The archive is empty at the first check, and fills while the new replica cannot catch up.
 func TestMoveChecksTheArchivesAgainAfterThePromotion(t *testing.T) {

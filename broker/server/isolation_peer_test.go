@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // txnSite is a broker or a cluster with one partition of topic t. The test acts as the coordinator of transactions, and
@@ -75,7 +76,7 @@ func startTxnSite(t *testing.T, o clustertest.Options) *txnSite {
 
 // onEachTxnSite runs a test on a standalone broker and on three nodes.
 func onEachTxnSite(t *testing.T, test func(s *txnSite), topic ...client.TopicOption) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) { onTxnSite(t, nodes, test, topic...) })
 	}
 }

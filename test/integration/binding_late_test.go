@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 const boundPartitions = 2
@@ -242,6 +243,7 @@ func inEachLayout(t *testing.T, test func(*bindingScene)) {
 		})
 	})
 	t.Run("cluster", func(t *testing.T) {
+		soak.FurtherLayout(t)
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t)
 			test(&bindingScene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})

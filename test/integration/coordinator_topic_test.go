@@ -23,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // zeros is the arguments of a request, with every number 0 and every name "q".
@@ -115,7 +116,7 @@ func bytesBelow(t *testing.T, disk vfs.FS, dir string) (size int64) {
 }
 
 func TestStorageIsBoundedAndIdleCoordinatorsWriteNothing(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				var flushes atomic.Int64

@@ -8,11 +8,12 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 func TestADeadLetterTopicFollowsOnlyALongerRetention(t *testing.T) {
 	const day = uint64(24 * time.Hour / time.Millisecond)
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			s.queues["c"] = ensuredQueue(s.T, s.cl, "c", "q")
 			s.enqueue("c", step("job"))

@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // groupWorker is a member whose handler returns an error for calls with the value "bad".
@@ -113,7 +114,7 @@ func (s flowSite) seekGroup(name, topic string, offset uint64) {
 var errBadRecord = errors.New("no such \x1b[1mtenant")
 
 func TestTheRecordThatHoldsUpAPartitionIsNamed(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			s.publishValues("a", "one", "bad", "two", "bad", "three")
 			w := s.workGroup("totals", "a", errBadRecord)
@@ -191,7 +192,7 @@ func TestAGroupsFailuresOutlastTheLossOfEachNode(t *testing.T) {
 }
 
 func TestAGroupsDeadLetterReturnsToThatGroupOnly(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			// A queue has the group's name, and gives up the same record.
 			s.queues["t"] = ensuredQueue(s.T, s.cl, "t", "totals", client.Prefetch(1))
@@ -376,7 +377,7 @@ func (s flowSite) requireLetterStays(why string) {
 
 // withGroupLetter runs a test after the group totals has made a letter in t, and its member has left.
 func withGroupLetter(t *testing.T, test func(s flowSite)) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			s.publishValues("t", "bad")
 			w := s.workGroup("totals", "t", client.Dead(errBadRecord))

@@ -10,12 +10,13 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 func TestAThinnedPartitionStopsWritingWhileItIsIdle(t *testing.T) {
 	const retention, jobs = 2 * round, 8
 	topic := []client.TopicOption{client.TopicRetention(retention)}
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			onClusterWith(t, clustertest.Options{Nodes: nodes}, topic, func(s *site) {
 				q := s.queue()

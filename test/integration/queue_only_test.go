@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // runEveryKindOfStep fills topic a with the job "first" and then only with messages for its queue: a step, a delayed
@@ -46,7 +47,7 @@ func (s flowSite) readAsGroup(topic string) (values []string) {
 
 // Guarantee: a redrive loses no letter, and reaches only the queue that failed.
 func TestReadersSkipWhatIsMeantForOneQueue(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			s.runEveryKindOfStep()
 			require.Equal(s, []string{"first"}, s.values("a"))
@@ -112,7 +113,7 @@ func TestARedrivenCopyReplacesNoValueInACompactedTopic(t *testing.T) {
 }
 
 func TestLettersDoNotHoldATopicThatHasItsOwnWorkers(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
 			ensuredQueue(s.T, s.cl, "retries", "workers")
 			ensuredQueue(s.T, s.cl, "urgent", "some", client.Match("type=urgent"))

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 const manyPartitions = 12
@@ -32,6 +33,7 @@ func onManyPartitions(t *testing.T, test func(*testing.T, *client.Client)) {
 		testenv.Run(t, func(t *testing.T) { test(t, createJobs(t, testenv.Start(t).Client())) })
 	})
 	t.Run("cluster", func(t *testing.T) {
+		soak.FurtherLayout(t)
 		if testing.Short() {
 			t.Skip("a cluster with many partitions is slow")
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // addQueue gives topic a another queue, which take and drain know by its name.
@@ -39,7 +40,7 @@ func (s flowSite) waitingLetters() uint64 {
 func forEachRedrive(t *testing.T, kinds []client.RedriveOptions, test func(s flowSite, o client.RedriveOptions)) {
 	for _, o := range kinds {
 		for _, o.Atomic = range []bool{false, true} {
-			for _, nodes := range []int{1, 3} {
+			for _, nodes := range soak.Layouts(1, 3) {
 				t.Run(fmt.Sprintf("into=%s,atomic=%t,nodes=%d", o.Into, o.Atomic, nodes), func(t *testing.T) {
 					onFlowSite(t, nodes, client.Match("type=a"), func(s flowSite) { test(s, o) })
 				})

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // repairScript says how jobs continue: "a b > c" is a batch with the callback c, and "a" a successor. Other jobs are acked.
@@ -197,6 +198,9 @@ func withRecoveries(t *testing.T, test func(s *chunkSite, interrupt func())) {
 			nodes = 3
 		}
 		t.Run(name, func(t *testing.T) {
+			if nodes > 1 {
+				soak.FurtherLayout(t)
+			}
 			onChunkSite(t, nodes, "", func(s *chunkSite) { test(s, func() { interrupt(s) }) })
 		})
 	}

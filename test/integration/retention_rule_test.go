@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // storedValues returns the messages that partition 0 of "t" has, also before its start, by reading each at its address.
@@ -286,7 +287,7 @@ func TestAGroupLearnsWhatItMissesInAPartitionThatWasAdded(t *testing.T) {
 }
 
 func TestACommitDoesNotMakeOldMessagesLookYoung(t *testing.T) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		onClusterWith(t, clustertest.Options{Nodes: nodes}, nil, func(s *site) {
 			newest := func() uint64 {
 				info, err := s.cl.DescribeTopic(s.Context(), "t")

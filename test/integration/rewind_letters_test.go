@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // withRefusedLetters runs test with a queue q whose dead letters wait until admitLetters. Its filter keeps out offset 0.
@@ -43,6 +44,9 @@ func withRefusedLettersAndRecoveries(t *testing.T, test func(s *chunkSite, q *cl
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "live" {
+				soak.FurtherLayout(t)
+			}
 			withRefusedLetters(t, clustertest.Options{}, func(s *chunkSite, q *client.Queue) { test(s, q, func() { interrupt(s) }) })
 		})
 	}

@@ -1,3 +1,5 @@
+//go:build !skiplong
+
 package monitor
 
 import "github.com/millrace-mq/millrace/broker/diagnosis/activity"

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -229,50 +227,5 @@ func TestACLsNeedAuthentication(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
 		require.ErrorIs(t, e.createACL(e.franz(), annMay(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic, "orders")), kerr.SecurityDisabled)
-	})
-}
-
-func TestACLsAndCredentialsWorkWithSarama(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := startGuarded(t, false)
-		token, _, err := e.native.NewToken(t.Context(), "root", time.Time{})
-		require.NoError(t, err)
-		metrics.UseNilMetrics = true // otherwise a goroutine that never ends starts in the bubble
-		config := sarama.NewConfig()
-		config.Version = sarama.V2_8_0_0
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, memnetDialer{}
-		config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, "root", token
-		admin, err := sarama.NewClusterAdmin([]string{e.gateways[0].addr}, config)
-		require.NoError(t, err)
-		defer admin.Close()
-
-		_, err = admin.UpsertUserScramCredentials([]sarama.AlterUserScramCredentialsUpsert{{Name: "bob",
-			Mechanism: sarama.SCRAM_MECHANISM_SHA_512, Iterations: 4096, Salt: []byte("0123456789"), Password: []byte("secret")}})
-		require.NoError(t, err)
-		users, err := admin.DescribeUserScramCredentials([]string{"bob"})
-		require.NoError(t, err)
-		require.Len(t, users[0].CredentialInfos, 1)
-
-		orders := sarama.Resource{ResourceType: sarama.AclResourceTopic, ResourceName: "ord", ResourcePatternType: sarama.AclPatternPrefixed}
-		write := sarama.Acl{Principal: "User:bob", Host: "*", Operation: sarama.AclOperationWrite, PermissionType: sarama.AclPermissionAllow}
-		oneHost := write
-		oneHost.Host = "192.0.2.7"
-		require.Error(t, admin.CreateACLs([]*sarama.ResourceAcls{{Resource: orders, Acls: []*sarama.Acl{&write, &oneHost}}}))
-		require.Contains(t, e.logged(), "refused an ACL")
-		bob := e.franz(withSHA512("bob", "secret"))
-		require.NoError(t, e.produceOne(bob, "orders"))
-
-		filter := sarama.AclFilter{ResourceType: sarama.AclResourceAny, ResourcePatternTypeFilter: sarama.AclPatternAny,
-			Principal: &write.Principal, Operation: sarama.AclOperationAny, PermissionType: sarama.AclPermissionAny}
-		listed, err := admin.ListAcls(filter)
-		require.NoError(t, err)
-		require.Equal(t, []sarama.ResourceAcls{{Resource: orders, Acls: []*sarama.Acl{&write}}}, listed)
-		_, err = admin.DeleteACL(filter, false)
-		require.NoError(t, err)
-		require.ErrorIs(t, e.produceOne(bob, "orders"), kerr.TopicAuthorizationFailed)
-
-		moves, err := admin.ListPartitionReassignments("orders", []int32{0})
-		require.NoError(t, err)
-		require.Empty(t, moves)
 	})
 }

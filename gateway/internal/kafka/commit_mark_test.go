@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -190,33 +188,6 @@ func TestAKafkaMemberStartsAtACommitBeyondTheEndOrResets(t *testing.T) {
 			require.Equal(t, want, g.read)
 		})
 	}
-}
-
-// sarama repeats a refused commit while it closes.
-func TestSaramaClosesAfterACommitBeyondTheEnd(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		metrics.UseNilMetrics = true // otherwise a goroutine that never ends starts in the bubble
-		config := sarama.NewConfig()
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, memnetDialer{}
-		config.Consumer.Return.Errors = true
-		c, err := sarama.NewClient([]string{e.gateways[0].addr}, config)
-		require.NoError(t, err)
-		defer c.Close()
-		manager, err := sarama.NewOffsetManagerFromClient("billing", c)
-		require.NoError(t, err)
-		defer manager.Close()
-		partition, err := manager.ManagePartition("orders", 0)
-		require.NoError(t, err)
-		partition.MarkOffset(10, "text")
-		closed := make(chan error, 1)
-		go func() { closed <- partition.Close() }()
-		testenv.Sleep(time.Minute)
-		require.Len(t, closed, 1, "Close hangs")
-		require.NoError(t, <-closed)
-		require.Equal(t, "10 text", e.offsetOfBilling(false))
-	})
 }
 
 func TestTheLastOffsetOfAPartitionCountsIfOneIsBeyondTheEnd(t *testing.T) {

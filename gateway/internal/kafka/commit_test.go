@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	kafkago "github.com/segmentio/kafka-go"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
-	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
 
 // The member keeps the partition and its epoch, so only the gateway's check of the generation can refuse the commit.
@@ -55,46 +53,6 @@ func TestCommitInATopicThatTheMemberHasLeftIsRefused(t *testing.T) {
 		next := g.socket().ask(again).(*kmsg.JoinGroupResponse)
 		require.Zero(t, next.ErrorCode)
 		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(next, nil))
-	})
-}
-
-// The loop of kafka-go's README, with a rebalance between FetchMessage and CommitMessages.
-func TestKafkaGoCommitsWhatItFetchedBeforeARebalance(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		g, ctx := start(t).team("billing", 2), t.Context()
-		transport := &kafkago.Transport{Dial: memnet.Dial}
-		defer transport.CloseIdleConnections()
-		w := &kafkago.Writer{Addr: kafkago.TCP(g.gateways[0].addr), Topic: "orders", Transport: transport}
-		defer w.Close()
-		write := func(value string) {
-			require.NoError(t, w.WriteMessages(ctx, kafkago.Message{Value: []byte(value)}, kafkago.Message{Value: []byte(value)}))
-		}
-		reader := func() *kafkago.Reader {
-			r := kafkago.NewReader(kafkago.ReaderConfig{Brokers: []string{g.gateways[0].addr}, GroupID: g.name, Topic: "orders", Dialer: &kafkago.Dialer{DialFunc: memnet.Dial}})
-			t.Cleanup(func() { r.Close() })
-			return r
-		}
-		fetch := func(r *kafkago.Reader) kafkago.Message {
-			m, err := r.FetchMessage(ctx)
-			require.NoError(t, err)
-			return m
-		}
-		write("before")
-		first := reader()
-		fetched := []kafkago.Message{fetch(first), fetch(first)}
-		second := reader()
-		testenv.Sleep(30 * time.Second)
-		require.NoError(t, first.CommitMessages(ctx, fetched...))
-		write("after")
-		for _, r := range []*kafkago.Reader{first, second} {
-			for m := (kafkago.Message{}); string(m.Value) != "after"; {
-				m = fetch(r)
-				require.NoError(t, r.CommitMessages(ctx, m))
-			}
-		}
-		for _, p := range g.describe().Partitions {
-			require.EqualValues(t, 2, p.Committed)
-		}
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // team is a group that reads the topic "orders". It records what its members are given.
@@ -39,7 +40,7 @@ func (e *env) team(name string, partitions int) *team {
 
 // inEverySetup runs a test with eager and with cooperative members, standalone and on three nodes with two gateways.
 func inEverySetup(t *testing.T, test func(t *testing.T, g *team, balancer kgo.Opt)) {
-	for _, nodes := range []int{1, 3} {
+	for _, nodes := range soak.Layouts(1, 3) {
 		for _, balancer := range []kgo.GroupBalancer{kgo.CooperativeStickyBalancer(), kgo.RangeBalancer()} {
 			t.Run(fmt.Sprintf("%d nodes %s", nodes, balancer.ProtocolName()), func(t *testing.T) {
 				testenv.Run(t, func(t *testing.T) {

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -219,29 +217,6 @@ type memnetDialer struct{}
 
 func (memnetDialer) Dial(network, addr string) (net.Conn, error) {
 	return memnet.Dial(context.Background(), network, addr)
-}
-
-func TestAdminWorksWithSarama(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		metrics.UseNilMetrics = true // otherwise a goroutine that never ends starts in the bubble
-		config := sarama.NewConfig()
-		config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, memnetDialer{}
-		admin, err := sarama.NewClusterAdmin([]string{e.gateways[0].addr}, config)
-		require.NoError(t, err)
-		defer admin.Close()
-		require.NoError(t, admin.CreateTopic("orders", &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1, ConfigEntries: map[string]*string{"retention.ms": new("1000")}}, false))
-		require.NoError(t, admin.CreatePartitions("orders", 3, nil, false))
-		require.NoError(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"cleanup.policy": new("compact, delete")}, false))
-		require.ErrorContains(t, admin.AlterConfig(sarama.TopicResource, "orders", map[string]*string{"unknown": new("1")}, false), "does not support")
-		topics, err := admin.ListTopics()
-		require.NoError(t, err)
-		require.EqualValues(t, 3, topics["orders"].NumPartitions)
-		require.Equal(t, map[string]*string{"cleanup.policy": new("compact, delete")}, topics["orders"].ConfigEntries)
-		require.NoError(t, admin.DeleteRecords("orders", map[int32]int64{0: -1}))
-		require.NoError(t, admin.DeleteTopic("orders"))
-		require.ErrorIs(t, admin.DeleteTopic("orders"), sarama.ErrUnknownTopicOrPartition)
-	})
 }
 
 func TestDeletedRecordsStayUnreadable(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
+	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
 // dialect is one of Kafka's two transaction protocols.
@@ -42,7 +43,7 @@ func (d dialect) option() kgo.Opt {
 
 // inBothDialects runs a test on three nodes with two gateways.
 func inBothDialects(t *testing.T, test func(t *testing.T, e *env, d dialect)) {
-	for _, d := range []dialect{explicit, implicit} {
+	for _, d := range soak.Layouts(implicit, explicit) {
 		t.Run(d.name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) { test(t, startCluster(t, 2), d) })
 		})

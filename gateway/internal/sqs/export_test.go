@@ -1,3 +1,5 @@
+//go:build !skiplong
+
 package sqs
 
 // LeaveRoomForOneMove counts all other move tasks that a server may run as running.

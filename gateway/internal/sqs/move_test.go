@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
@@ -181,22 +180,5 @@ func TestMoveTaskParametersAndHistory(t *testing.T) {
 			require.Equal(t, "COMPLETED 0/0", e.move(""))
 		}
 		require.Equal(t, 10, strings.Count(e.post("/", "Action=ListMessageMoveTasks&MaxResults=10&SourceArn="+*arn("dead")), "<ListMessageMoveTasksResultEntry>"))
-	})
-}
-
-// Guarantee: this limit holds, and does not block the work that frees it.
-func TestMoveTaskIsCancelledAtTheLimitOfTasks(t *testing.T) {
-	standalone(t, func(t *testing.T, e endpoint, _ *client.Client) {
-		_, q := e.withDeadLetters()
-		e.fail(q, strings.Split("abcdefghij", "")...)
-		e.create("dead2", nil)
-		e.create("jobs2", map[string]string{"RedrivePolicy": fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":1}`, *arn("dead2"))})
-		second := &sdk.StartMessageMoveTaskInput{SourceArn: arn("dead2")}
-		sqs.LeaveRoomForOneMove(e.server)
-		running := must(e.startMove("", 1))
-		require.Equal(t, "RequestThrottled", errorCode(e.StartMessageMoveTask(t.Context(), second, func(o *sdk.Options) { o.RetryMaxAttempts = 1 })))
-		must(e.CancelMessageMoveTask(t.Context(), &sdk.CancelMessageMoveTaskInput{TaskHandle: running.TaskHandle}))
-		require.Equal(t, "CANCELLED", *e.taskAfter(5 * time.Second).Status)
-		must(e.StartMessageMoveTask(t.Context(), second))
 	})
 }

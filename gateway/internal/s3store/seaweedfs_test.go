@@ -1,0 +1,106 @@
+//go:build !skiplong
+
+package s3store
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/concurrent"
+	"github.com/millrace-mq/millrace/test/testenv/system"
+)
+
+// startSeaweedFS runs a server on loopback with the bucket "backups", and returns the environment of its clients.
+func startSeaweedFS(t *testing.T) []string {
+	args := []string{"server", "-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3.ip.bind=127.0.0.1", "-s3.port.iceberg=0", "-master.telemetry=false", "-master.peers=none",
+		"-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"}
+	flags := []string{"s3.port", "s3.port.grpc", "master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc"}
+	addrs := system.FreeAddrs(t, "127.0.0.1", len(flags))
+	for i, name := range flags {
+		args = append(args, "-"+name+"="+strings.TrimPrefix(addrs[i], "127.0.0.1:"))
+	}
+	cmd := exec.Command(system.Tool(t, "weed"), args...)
+	env := useEndpoint(t, "http://"+addrs[0])
+	cmd.Dir, cmd.Env = t.TempDir(), env // it takes its only user from these variables
+	system.Start(t, cmd)
+	system.Await(t, "SeaweedFS", func() bool {
+		s := open(t, "s3://backups")
+		_, _ = s.clients.current(t.Context()).CreateBucket(t.Context(), &s3.CreateBucketInput{Bucket: &s.bucket}) // an earlier attempt may have succeeded
+		err := s.Create(t.Context(), "ready", []byte("yes"))
+		return err == nil || errors.Is(err, fs.ErrExist)
+	})
+	return env
+}
+
+func TestSeaweedFS(t *testing.T) {
+	system.Test(t)
+	env := startSeaweedFS(t)
+	t.Run("objects", func(t *testing.T) {
+		ctx, s := t.Context(), open(t, "s3://backups/a b/")
+		const largest = 8 << 20
+		require.NoError(t, s.Create(ctx, "c/large", append(make([]byte, largest-3), "end"...)))
+		require.ErrorIs(t, s.Create(ctx, "c/large", []byte("other")), fs.ErrExist)
+		p := make([]byte, 3)
+		require.NoError(t, s.Read(ctx, "c/large", largest-3, p))
+		require.Equal(t, "end", string(p))
+		require.ErrorIs(t, s.Read(ctx, "c/large", largest-1, p), io.ErrUnexpectedEOF)
+		require.ErrorIs(t, s.Read(ctx, "c/large", largest+1, p), io.ErrUnexpectedEOF)
+		require.NoError(t, errors.Join(s.Delete(ctx, "c/large"), s.Delete(ctx, "c/large")))
+		require.ErrorIs(t, s.Read(ctx, "c/large", 0, p), fs.ErrNotExist)
+
+		var names, listed []string
+		for i := range 1001 {
+			names = append(names, fmt.Sprintf("c%d/%04d", i/600, i))
+		}
+		require.NoError(t, cmp.Or(concurrent.Errors(names, 8, func(name string) error { return s.Create(ctx, name, nil) })...))
+		require.NoError(t, s.List(ctx, "c", func(name string, _ int64) { listed = append(listed, name) }))
+		require.Equal(t, names, listed)
+	})
+	t.Run("commands", func(t *testing.T) {
+		const url = "s3://backups/site"
+		data := t.TempDir()
+		b := brokertest.Start(t, brokertest.Options{Dir: data})
+		command := func(args ...string) *exec.Cmd {
+			cmd := exec.Command(system.Gateway(t), args...)
+			cmd.Env = slices.Clone(env)
+			return cmd
+		}
+		producer, err := b.Client().NewProducer()
+		require.NoError(t, err)
+		for _, want := range []string{"orders: 1 partition, 1 record", "orders: 1 partition, 2 records"} {
+			_, err := producer.Send(t.Context(), client.Message{Topic: "orders", Value: []byte("hi")})
+			require.NoError(t, err)
+			cmd := command("backup", data, "--follow", url)
+			follower := system.Start(t, cmd)
+			system.Await(t, want, func() bool {
+				out, _ := command("restore", url, t.TempDir()).Output()
+				return bytes.Contains(out, []byte(want))
+			})
+			require.NoError(t, cmd.Process.Kill())
+			follower.Wait(t)
+		}
+		out, err := command("topics", "restore", "orders", url, "--at", "1/1", "--as", "copy", "--addr", b.Addr()).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), "1 record,")
+		require.NoError(t, command("backups", "verify", url).Run())
+
+		cmd := command("backup", data, "--follow", url)
+		cmd.Env = append(cmd.Env, "AWS_SECRET_ACCESS_KEY=wrong")
+		out, err = cmd.CombinedOutput()
+		require.Error(t, err)
+		require.Contains(t, string(out), "SignatureDoesNotMatch")
+	})
+}
