@@ -41,7 +41,7 @@ type view struct {
 }
 
 type replicaView struct {
-	ID    uint64          `json:"id,omitempty"` // 0 from a version that cannot replace a replica
+	ID    uint64          `json:"id,omitempty"`
 	Node  meta.NodeID     `json:"node"`
 	State adminwire.State `json:"state"`
 	Lag   uint64          `json:"lag,omitempty"`

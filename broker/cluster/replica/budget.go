@@ -155,7 +155,7 @@ func (b *sendBudget) reserve(size int64) {
 	b.n.spawn(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), fileCallTimeout)
 		defer cancel()
-		reply, _ := b.n.cfg.Transport.Call(ctx, b.to, nodeop.Reserve, request) // the node is down, so nothing is sent, or its version has no limit
+		reply, _ := b.n.cfg.Transport.Call(ctx, b.to, nodeop.Reserve, request) // if the node is down, nothing is sent to it anyway
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.adaptiveRate = 0
