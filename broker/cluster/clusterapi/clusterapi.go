@@ -69,10 +69,10 @@ type Writer interface {
 // ReplicaWriter is what the Writer of a replicated partition adds: acknowledgements before the commit, the disks of its
 // followers, and the other copies of damaged frames. The Writer of a standalone partition has none of these.
 type ReplicaWriter interface {
-	// SetEager sets two functions, which are called with no lock of the broker held. onFlush follows each advance of
-	// Flushed. last, which must not append, returns a control record that is appended as the term's final frame if
-	// leadership is given up on purpose. Both may be nil.
-	SetEager(onFlush func(), last func() []byte)
+	// SetEarlyAcks is for a partition that acknowledges messages before their commit. onFlush follows each advance of
+	// Flushed. closingRecord, which must not append, returns a control record that becomes the term's final frame if
+	// leadership is given up on purpose. Both may be nil, and are called with no lock of the broker held.
+	SetEarlyAcks(onFlush func(), closingRecord func() []byte)
 	// Flushed returns the index up to which the log is committed or, while onFlush is set, synced on this node. It does
 	// not advance once the Writer is closed.
 	Flushed() uint64

@@ -8,11 +8,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestAnEagerHostIsToldOfAFlushBeforeTheCommit(t *testing.T) {
+func TestAHostThatAcksEarlyIsToldOfAFlushBeforeTheCommit(t *testing.T) {
 	script(t, 3, func(s *sim) {
 		h := s.serving(1, nil)
 		flushes := 0
-		h.w.SetEager(func() { flushes++ }, nil)
+		h.w.SetEarlyAcks(func() { flushes++ }, nil)
 		committed := h.w.Flushed()
 		h.publish(10)
 		s.exchange()
@@ -30,7 +30,7 @@ func TestAnEagerHostIsToldOfAFlushBeforeTheCommit(t *testing.T) {
 	})
 }
 
-func TestAnEagerHostEndsAnOrderlyTermWithItsLastRecord(t *testing.T) {
+func TestAHostThatAcksEarlyEndsAnOrderlyTermWithItsClosingRecord(t *testing.T) {
 	for name, end := range map[string]func(*sim){
 		"transfer": func(s *sim) { s.serving(2, nil) },
 		"stop": func(s *sim) {
@@ -43,7 +43,7 @@ func TestAnEagerHostEndsAnOrderlyTermWithItsLastRecord(t *testing.T) {
 			script(t, 3, func(s *sim) {
 				h := s.serving(1, nil)
 				index, term, calls := h.life.g.last+1, h.w.term, 0
-				h.w.SetEager(func() {}, func() []byte {
+				h.w.SetEarlyAcks(func() {}, func() []byte {
 					calls++
 					return protocol.AppendControl(nil, protocol.ControlNoop, nil, []byte("last"))
 				})

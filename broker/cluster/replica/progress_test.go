@@ -197,7 +197,7 @@ func TestALeaderThatDoesNotServeYetHasTwiceThePatience(t *testing.T) {
 func TestALeaderWhoseFullFollowersHaveRoomAgainGetsTimeToCommit(t *testing.T) {
 	s, h := ledGroup(t, 3)
 	n, w, frames := h.life.node, h.w, framesTo(2, 3)
-	w.SetEager(func() {}, nil)
+	w.SetEarlyAcks(func() {}, nil)
 	h.publish(10)
 	for _, unfit := range []Unfit{FullDisk, 0} {
 		n.PeerUnfit(2, unfit)

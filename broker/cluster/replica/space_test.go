@@ -59,7 +59,7 @@ func TestALeaderWhoseMessagesFitOnNoFollowerStepsDownUnlessThatCannotHelp(t *tes
 				h := s.serving(1, nil)
 				g, w := h.life.g, h.w
 				if c.acksAhead {
-					w.SetEager(func() {}, nil)
+					w.SetEarlyAcks(func() {}, nil)
 				}
 				h.publish(10)
 				h.life.node.PeerUnfit(2, FullDisk)

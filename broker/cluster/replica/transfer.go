@@ -125,7 +125,9 @@ func (g *Group) advanceTransfer() {
 			l.writer.refusing.Store(true)
 			g.poll()
 		}
-	case g.appendLast() && g.applied == g.log.Written().Index: // phase 2 ends when everything is committed, and phase 3 begins
+	case !g.finishAppends(): // phase 2: wait for the last append
+	case g.lead != l: // proposing it has ended the leadership
+	case g.applied == g.log.Written().Index: // everything is committed, so phase 3 begins
 		if f := l.follower(t.to.ID); f != nil && f.match == g.applied {
 			t.asked = true
 			// Send a heartbeat first, because the target may not know yet that its promotion to a voter is committed.

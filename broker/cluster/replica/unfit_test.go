@@ -136,7 +136,7 @@ func TestALeaderThatAcknowledgesAheadAdmitsNothingForFullFollowers(t *testing.T)
 	h.life.node.PeerUnfit(3, FullDisk|roomToFinish)
 	s.pass(1, nil)
 	require.NoError(t, h.w.AdmitFinishing())
-	h.w.SetEager(func() {}, nil)
+	h.w.SetEarlyAcks(func() {}, nil)
 	require.ErrorIs(t, h.w.AdmitFinishing(), storage.ErrNoSpace)
 }
 

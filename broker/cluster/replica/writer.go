@@ -131,7 +131,7 @@ func (w *writer) unlock() {
 func (w *writer) batchCanWait() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.batch.size <= inlineBytes/2 && w.earlyAcks.last == nil && w.earlyAcks.onFlush == nil && !w.refusing.Load()
+	return w.batch.size <= inlineBytes/2 && w.earlyAcks.closingRecord == nil && w.earlyAcks.onFlush == nil && !w.refusing.Load()
 }
 
 // appendLocked appends and adds the frames to the batch. It always asks for a flush, since nothing is visible before
@@ -143,8 +143,8 @@ func (w *writer) appendLocked(entries []storage.Entry, mixed bool) (end storage.
 	return w.put(entries, mixed)
 }
 
-// put appends even if the writer refuses appends, which appendLast needs. It adds the frames to the batch, with a copy
-// of their bytes while the batch is small, so that sending them needs no read. The caller holds appendMu.
+// put appends even if the writer refuses appends, which finishAppends needs. It adds the frames to the batch,
+// with a copy of their bytes while the batch is small, so that sending them needs no read. The caller holds appendMu.
 func (w *writer) put(entries []storage.Entry, mixed bool) (end storage.End, err error) {
 	// diskWait detects a hanging write by this time. The 1 is added because 0 means that no append is running.
 	w.busySince.Store(1 + w.g.n.now.Load())

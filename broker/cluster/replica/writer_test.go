@@ -184,7 +184,7 @@ func TestALeaderWhoseWriterRefusesStartsANewTermIfNobodyCanTakeOver(t *testing.T
 func TestTheLastRecordOfATermWaitsForTheAppendInProgress(t *testing.T) {
 	s, h := ledGroup(t, 3)
 	w, last := h.w, h.life.g.last
-	w.SetEager(func() {}, func() []byte { return control(protocol.ControlNoop, nil)[0].Run.Bytes })
+	w.SetEarlyAcks(func() {}, func() []byte { return control(protocol.ControlNoop, nil)[0].Run.Bytes })
 	w.appendMu.Lock()
 	result := s.transferTo(s.nodes[1])
 	s.drain(nil)
@@ -198,7 +198,7 @@ func TestTheLastRecordOfATermWaitsForTheAppendInProgress(t *testing.T) {
 func TestNothingFollowsTheLastRecordOfATermAndItsFailureIsReported(t *testing.T) {
 	_, h := ledGroup(t, 1)
 	reports := h.n.reports()
-	h.w.SetEager(func() {}, func() []byte { return control(protocol.ControlNoop, nil)[0].Run.Bytes })
+	h.w.SetEarlyAcks(func() {}, func() []byte { return control(protocol.ControlNoop, nil)[0].Run.Bytes })
 	h.n.fail(vfs.OpWritev, "p/", syscall.ENOSPC)
 	h.life.g.endTerm()
 	require.ErrorIs(t, errors.Join(*reports...), syscall.ENOSPC)

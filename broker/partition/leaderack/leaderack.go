@@ -120,7 +120,7 @@ func (a *Acks) Apply(logged *Logged) (appended bool) {
 		return false
 	}
 	a.openedAt.Store(0) // no early acknowledgements until the new record is committed
-	a.writer.SetEager(a.log.WakeFlushed, func() []byte {
+	a.writer.SetEarlyAcks(a.log.WakeFlushed, func() []byte {
 		a.handedOver.Store(true)
 		return leaderAckRecord{losses: a.losses}.frame()
 	})
@@ -135,7 +135,7 @@ func (a *Acks) Apply(logged *Logged) (appended bool) {
 	if want.open {
 		a.openedAt.Store(end.Index)
 	} else {
-		a.writer.SetEager(nil, nil)
+		a.writer.SetEarlyAcks(nil, nil)
 	}
 	return true
 }
