@@ -73,17 +73,19 @@ func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
 	if err != nil {
 		return End{}, err
 	}
-	// The log must not pass the ceiling on offsets in its manifest, at which a repair would continue.
+	// The manifest has an upper bound of the offsets in use, so that a repair does not reuse those of a lost segment.
 	if err := l.makeHeadroom(uint64(records)); err != nil {
 		return End{}, l.refused(err)
 	}
+	// A new leader appends a NOOP, possibly before its clock has been compared with those of the other nodes. A wrong time
+	// in the future would bind every later frame, so that NOOP repeats the time of the frame before it.
 	if mixed && end.ts > 0 && isNoop(entries) && l.store.unconfirmed() {
-		now = end.ts // a term may begin before clocks are compared, and a time in the future would bind every later frame
+		now = end.ts
 	}
 	return l.put(entries, end, size, stamping{ts: max(now, end.ts), term: l.term.Load(), mixed: mixed}, sync)
 }
 
-// isNoop reports whether entries starts with a NOOP.
+// isNoop reports whether entries is one run that starts with a NOOP.
 func isNoop(entries []Entry) bool {
 	return len(entries) == 1 && len(entries[0].Run.Bytes) > 0 && protocol.Frame(entries[0].Run.Bytes).Opcode() == protocol.ControlNoop
 }
@@ -96,11 +98,12 @@ type stamping struct {
 	copied bool // the frames come from a leader and keep their times
 }
 
-// put is the common end of all appends. It stamps the entries, whose size bytes are in l.bufs, writes them at end,
-// indexes them, and only then publishes the new end. It updates the usage counts, and schedules a flush: at once with
-// sync or when too many bytes are unflushed, and otherwise within the write-behind interval. The caller holds mu.
+// put is the common end of all appends. It stamps the entries, whose size bytes are in l.bufs, writes them at end and
+// indexes them. Only then does it advance the log's end, so that nobody sees a frame that is incomplete. It schedules a
+// flush: at once with sync or when too many bytes are unflushed, and otherwise within the write-behind interval. The
+// caller holds mu.
 func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool) (End, error) {
-	next, readers := l.stamp(entries, end, how)
+	next, readerBytes := l.stamp(entries, end, how)
 	if err := l.write(end, size); err != nil {
 		return End{}, err
 	}
@@ -110,29 +113,34 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 	if end.pos == 0 {
 		l.active.firstTS = how.ts
 	}
-	l.active.count(size, readers)
-	if readers > 0 {
-		l.store.readers.excess.Add(readers)
+	l.active.count(size, readerBytes)
+	if readerBytes > 0 {
+		l.store.readers.excess.Add(readerBytes)
 	}
+	unflushed := l.advanceEnd(end, next, size, how.term)
+	l.countAppend(size)
+	l.store.count.appends.Add(1)
+	l.store.count.appendedBytes.Add(uint64(size))
+	l.wantFlush(sync || unflushed >= l.store.opts.WriteBehind)
+	return next.End, nil
+}
+
+// advanceEnd moves the written end of the log past an append of size bytes, and returns how many bytes are not flushed.
+func (l *Log) advanceEnd(from, to mark, size int64, term uint32) (unflushed int64) {
 	l.endMu.Lock()
-	l.written = next
+	defer l.endMu.Unlock()
+	l.written = to
 	if l.replica != nil {
-		l.replica.appended(end.Index+1, next, how.term)
+		l.replica.appended(from.Index+1, to, term)
 	}
 	l.unsynced += size
 	// journalSuffices decides from these indexes whether a flush of the journal makes the log durable.
 	if l.inJournal {
-		l.journaled = next.Index
+		l.journaled = to.Index
 	} else {
-		l.bypassed = next.Index
+		l.bypassed = to.Index
 	}
-	behind := l.unsynced >= l.store.opts.WriteBehind
-	l.endMu.Unlock()
-	l.countAppend(size)
-	l.store.count.appends.Add(1)
-	l.store.count.appendedBytes.Add(uint64(size))
-	l.wantFlush(sync || behind)
-	return next.End, nil
+	return l.unsynced
 }
 
 // prepareTail makes the log ready for an append of size bytes and so many records, and returns the position at which to
@@ -146,19 +154,22 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 		return mark{}, l.refused(err)
 	}
 	end := l.writtenMark()
-	due := l.rollDue(end.pos+size, now)
-	switch {
-	case end.seg != l.active: // openActive must have created the segment that follows a sealed one
+	if end.seg != l.active { // openActive must have created the segment that follows a sealed one
 		return mark{}, l.fail(errors.New("tail is not in the active segment"))
-	case end.pos == 0:
-		return end, nil
-	case due && !l.atSegmentLimit(), l.tooLarge(end.pos + size), end.Offset-l.active.base+uint64(records) > math.MaxUint32:
-		if err := l.roll(); err != nil {
-			return mark{}, l.refused(err)
-		}
-		return l.writtenMark(), nil
 	}
-	return end, nil
+	if end.pos == 0 {
+		return end, nil
+	}
+	shouldRoll := l.rollDue(end.pos+size, now) && !l.atSegmentLimit()
+	overflowsIndex := end.Offset-l.active.base+uint64(records) > math.MaxUint32 // it has 32 bits for an offset
+	mustRoll := l.tooLarge(end.pos+size) || overflowsIndex
+	if !shouldRoll && !mustRoll {
+		return end, nil
+	}
+	if err := l.roll(); err != nil {
+		return mark{}, l.refused(err)
+	}
+	return l.writtenMark(), nil
 }
 
 // rollDue reports whether a new segment should start before the active one grows to size bytes. That is so by the log's
@@ -369,10 +380,12 @@ func lacksDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-// stamp writes the offset, index, term and time into each frame, continuing from end, and collects the frames' index
-// entries in l.pending. It returns the new end, and Usage.Readers of the frames. Computing a frame's block flags means
-// reading its prelude, so that is skipped for plain messages, which have none.
-func (l *Log) stamp(entries []Entry, end mark, how stamping) (next mark, readers int64) {
+// stamp writes the offset, index, term and time into each frame, continuing from end. It returns the new end, and how
+// many of the bytes are records that readers have caused, such as acks, which do not count toward the log's size limits.
+//
+// It also prepares the index, which has one entry for each block of about index.BlockBytes. The entry's flags say which
+// special frames the block has, so that a search for those can skip the other blocks. New entries go to l.pending.
+func (l *Log) stamp(entries []Entry, end mark, how stamping) (next mark, readerBytes int64) {
 	durable := l.Durable().Index
 	st := protocol.Stamp{Timestamp: how.ts, Offset: end.Offset, Index: end.Index, Term: how.term}
 	pos, lastEntry := end.pos, l.active.lastEntry
@@ -380,6 +393,7 @@ func (l *Log) stamp(entries []Entry, end mark, how stamping) (next mark, readers
 	for i := range entries {
 		b := entries[i].Run.Bytes
 		entries[i].Base = st.Offset
+		// Finding a frame's flags means reading its prelude, so that is skipped for plain messages, which have none.
 		mayHaveFlags := how.mixed || entries[i].Run.Flags&(protocol.FlagsMarked|protocol.FlagProducer) != 0
 		for len(b) > 0 {
 			h := protocol.HeaderOf(b)
@@ -397,25 +411,25 @@ func (l *Log) stamp(entries []Entry, end mark, how stamping) (next mark, readers
 				st.Flags = protocol.StampSegmentStart
 			}
 			st.Apply(f)
-			if pos == 0 || pos-lastEntry >= index.BlockBytes {
+			if startsBlock := pos == 0 || pos-lastEntry >= index.BlockBytes; startsBlock {
 				l.pending = append(l.pending, index.Entry{Offset: st.Offset, Index: st.Index, Pos: pos, TS: st.Timestamp})
 				lastEntry = pos
 			}
-			if mayHaveFlags || h.RecordCount() == 0 || f.Compressed() {
+			hasNoMessages := h.RecordCount() == 0 // as a control record
+			if mayHaveFlags || hasNoMessages || f.Compressed() {
 				l.flagBlock(index.Flags(h, index.PreludeOf(f)))
-				if h.RecordCount() == 0 && f.Opcode() == protocol.ControlTxnBegin {
+			}
+			if hasNoMessages {
+				if f.Opcode() == protocol.ControlTxnBegin {
 					l.lastBegin.Store(st.Index)
 				}
-				if h.RecordCount() == 0 {
-					readers += l.counter.next(f.Opcode(), int64(len(f)))
-				}
+				readerBytes += l.counter.next(f.Opcode(), int64(len(f)))
 			}
 			st.Offset += uint64(h.RecordCount())
 			pos += int64(len(f))
 		}
 	}
-	end.End, end.seg, end.pos, end.ts = End{st.Offset, st.Index}, l.active, pos, st.Timestamp
-	return end, readers
+	return mark{End: End{st.Offset, st.Index}, seg: l.active, pos: pos, ts: st.Timestamp}, readerBytes
 }
 
 // flagBlock adds flags to the block of the frame being stamped: a block that this append starts, or else the last
@@ -438,7 +452,8 @@ func (l *Log) write(end mark, size int64) error {
 	if err := s.index.Reserve(len(l.pending)); err != nil {
 		return l.refused(err)
 	}
-	buffered, unflushed := l.bufferAppend(end.pos, size), int64(0)
+	buffered := l.bufferAppend(end.pos, size)
+	var unflushed int64 // decides how much padding a write to the file is worth
 	if !buffered {
 		if err := s.file.(*bufferedFile).drain(); err != nil {
 			return l.refused(fmt.Errorf("write %s: %w", s.walName(), err))
@@ -447,14 +462,15 @@ func (l *Log) write(end mark, size int64) error {
 		unflushed = l.unsynced + size
 		l.endMu.Unlock()
 	}
-	pad, due := s.space.Reserve(end.pos+size, unflushed)
+	// Preallocation writes zeros, so it must learn where the frames end before they are written.
+	pad, needsSpace := s.space.Reserve(end.pos+size, unflushed)
 	if !buffered {
 		if err := l.writeFile(end, pad); err != nil {
 			return err
 		}
 	}
 	l.journalAppend(end.pos, size, buffered)
-	if due {
+	if needsSpace {
 		l.store.prealloc.want(s)
 	}
 	return nil

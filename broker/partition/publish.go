@@ -15,6 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+// A run is the message frames of one PRODUCE, and an entry holds a run and the offset that it gets. The state is the
+// partition's queues, delays and message IDs, which have one lock. The table of producers has their sequence numbers.
+
 // publication is one publish on its way into the log. New messages may have to pass a schema, a check for duplicates
 // and max_backlog, which need different locks. A publication carries the locks and results from one stage to the next.
 // store lists the stages, and storePlain is the shortcut for runs that need none of them.
@@ -34,20 +37,27 @@ type publication struct {
 // publish validates runs, stores them in as few appends as it can, and adds a receipt for each. A run with message IDs
 // or with violations of the schema gets an append of its own.
 func (b publication) publish(entries []storage.Entry, receipts []Receipt) []Receipt {
-	// valid counts the leading entries that are known to match the schema, and violations describes the entry after them.
-	valid := 0
-	var violations *schema.Violations // of the entry after them
 	for len(entries) > 0 {
-		// Validate ahead as far as the next violation, so that no run is validated twice.
-		if valid == 0 && violations == nil {
-			valid, violations = b.part.schema.FirstViolation(entries)
+		valid, violations := b.part.schema.FirstViolation(entries)
+		receipts = b.publishValid(entries[:valid], receipts)
+		if violations == nil {
+			break
 		}
-		// Take the leading runs that can share an append, or else the first run alone.
-		next, runs := b, entries[:max(1, countWithoutIDs(entries[:valid]))]
-		if valid == 0 {
-			next.violations, violations = violations, nil
-		}
+		// The run may still be accepted: if the schema only warns, or if the violating messages are duplicates.
+		violating := b
+		violating.violations = violations
+		receipts = violating.store(entries[valid:valid+1], receipts)
+		entries = entries[valid+1:]
+	}
+	return receipts
+}
+
+// publishValid is publish for runs that match the schema.
+func (b *publication) publishValid(entries []storage.Entry, receipts []Receipt) []Receipt {
+	for len(entries) > 0 {
+		runs := entries[:max(1, countWithoutIDs(entries))]
 		before := len(receipts)
+		next := *b // each append has its own locks and results
 		if next.isPlain(runs) {
 			end, err := next.storePlain(runs)
 			for range runs {
@@ -58,7 +68,6 @@ func (b publication) publish(entries []storage.Entry, receipts []Receipt) []Rece
 		}
 		answered := len(receipts) - before
 		entries = entries[answered:]
-		valid = max(0, valid-answered)
 	}
 	return receipts
 }
@@ -73,29 +82,31 @@ func countWithoutIDs(entries []storage.Entry) (n int) {
 }
 
 // store takes the first runs through all stages of a publish: validation, locking, removal of duplicates, the limits on
-// new messages, and the append. It handles as many runs as can share one append, at least one, and adds a receipt for
+// new messages, and the append. It handles as many runs as can go into one append, at least one, and adds a receipt for
 // each. The caller passes the remaining runs again.
 func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Receipt {
-	err := b.check(&entries[0].Run)
-	if err == nil && b.ids == nil && ids.InRun(&entries[0].Run) {
+	first := &entries[0].Run
+	if err := b.check(first); err != nil {
+		return append(receipts, Receipt{Err: err})
+	}
+	if b.ids == nil && ids.InRun(first) { // a search in other partitions has read the IDs already
 		b.ids = ids.NewRun()
 		defer b.ids.Release()
-		if err = b.ids.Read(&entries[0].Run); err != nil {
-			err = b.part.partLog.At(err)
+		if err := b.ids.Read(first); err != nil {
+			return append(receipts, Receipt{Err: b.part.partLog.At(err)})
 		}
 	}
-	if err == nil {
-		entries, err = b.lock(entries)
-	}
+	entries, err := b.lock(entries)
 	if err != nil {
 		return append(receipts, Receipt{Err: err})
 	}
 
 	before := len(receipts)
 	receipts = b.removeDuplicates(entries, receipts)
-	own, fresh := receipts[before:], b.producers.Runs // this call's receipts, and the runs that are no duplicates
+	added := receipts[before:]
+	fresh := b.producers.Runs // the messages that are no duplicates
 	var end storage.End
-	err = b.admit(fresh, &own[0])
+	err = b.admit(fresh, &added[0])
 	if err == nil && len(fresh) > 0 {
 		end, err = b.writeFresh(fresh)
 	}
@@ -104,14 +115,15 @@ func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Recei
 		// A duplicate is acknowledged once its first copy is committed. That copy lies before the present end of the log.
 		end = b.part.partLog.Written()
 	}
-	b.completeReceipts(entries, own, end.Index, err)
-	b.unlock(own)
+	b.completeReceipts(entries, added, end.Index, err)
+	b.unlock(added)
 
 	if !wrote {
-		b.refuseTransactionsForSpace(entries, own)
-		b.flushFirstCopies(own)
+		b.refuseTransactionsForSpace(entries, added)
+		b.flushFirstCopies(added)
 	}
-	own[0].Err = b.part.schema.Conclude(b.violations, own[0].Err)
+	// Describing a violation takes time, so it waits until the locks are released.
+	added[0].Err = b.part.schema.Conclude(b.violations, added[0].Err)
 	return receipts
 }
 
@@ -122,8 +134,11 @@ func (b *publication) isPlain(entries []storage.Entry) bool {
 	return !numberedOrRedriven && b.violations == nil && !b.part.backlog.Capped()
 }
 
-// storePlain appends plain runs or dead letters. It locks the state only if a frame is marked with a priority, an
-// expiry or a ticket, because the queues must learn that before they can lease the message.
+// queuesMustLearn reports whether a message has a priority or an expiry, or is redriven to one queue. The queues must
+// learn that before they can lease it, so its append needs the state's lock. Other messages they only count.
+func queuesMustLearn(entries []storage.Entry) bool { return flagsOf(entries)&protocol.FlagsMarked != 0 }
+
+// storePlain appends dead letters, or runs for which isPlain is true.
 func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 	p := b.part
 	// A topic may refuse messages while it has no queue, but a dead letter has nowhere else to go.
@@ -135,7 +150,7 @@ func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
 	if err := p.partLog.Unavailable(); err != nil {
 		return storage.End{}, err
 	}
-	if flagsOf(entries)&protocol.FlagsMarked != 0 {
+	if queuesMustLearn(entries) {
 		b.state = p.lockState()
 		defer b.state.Unlock()
 	}
@@ -158,19 +173,21 @@ func (b *publication) check(first *protocol.Run) error {
 	return nil
 }
 
-// lock locks the table of producers, and before that the state if the runs need it: for message IDs, delays,
-// max_backlog, or marks that the queues must learn. It returns the leading runs that may share one append under
-// max_backlog. If the backlog is full it only sets b.full, because duplicates must still be acknowledged.
+// lock locks the state if the runs need it, and then the table of producers. It returns the leading runs that may go
+// into one append under max_backlog. If the backlog is full it only sets b.full, because duplicates must still be
+// acknowledged.
 func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err error) {
 	p := b.part
 	capped := p.backlog.Capped()
-	exempt := capped && p.backlog.Exempt(&entries[0].Run)
+	exempt := capped && p.backlog.Exempt(&entries[0].Run) // before locking, as Exempt requires
 	switch {
 	case b.ids != nil:
 		b.state, err = p.openStateForRun(b.ids)
 	case b.kind == appender.Delayed:
 		b.state, err = p.openState()
-	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.flows.ExpectsCopies.Load():
+	case capped, queuesMustLearn(entries):
+		b.state = p.lockState()
+	case p.flows.ExpectsCopies.Load(): // a redriven message may bring a dead step of a flow back
 		b.state = p.lockState()
 	}
 	if err != nil {
@@ -189,23 +206,29 @@ func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err erro
 // It recognizes duplicates by message ID if the run has IDs, and otherwise by the producer's sequence numbers. It adds
 // a receipt for each run that it has examined. The new IDs or numbers are provisional until completeReceipts.
 func (b *publication) removeDuplicates(entries []storage.Entry, receipts []Receipt) []Receipt {
-	p, d, delayed := b.part, b.producers, b.kind == appender.Delayed
-	if b.ids == nil && delayed {
-		return append(receipts, d.TakeDelayed(&entries[0].Run, uint64(p.rt.Now())))
+	switch {
+	case b.ids != nil:
+		return append(receipts, Receipt{Err: b.removeRepeatedIDs(&entries[0].Run)})
+	case b.kind == appender.Delayed:
+		return append(receipts, b.producers.TakeDelayed(&entries[0].Run, uint64(b.part.rt.Now())))
 	}
-	if b.ids == nil {
-		return d.TakeAll(entries, receipts, uint64(p.rt.Now()))
+	return b.producers.TakeAll(entries, receipts, uint64(b.part.rt.Now()))
+}
+
+// removeRepeatedIDs is removeDuplicates for a run with message IDs. After an error, none of its IDs is entered.
+func (b *publication) removeRepeatedIDs(run *protocol.Run) error {
+	if err := b.state.ids.Offer(b.ids, b.kind == appender.Delayed); err != nil {
+		return b.part.partLog.At(err)
 	}
-	if err := b.state.ids.Offer(b.ids, delayed); err != nil {
-		return append(receipts, Receipt{Err: p.partLog.At(err)})
-	}
-	run, err := b.ids.NewRecords(entries[0].Run)
+	fresh, err := b.ids.NewRecords(*run)
 	if err != nil {
 		b.state.ids.Table.Rollback()
-	} else if b.ids.AnyNew() {
-		d.Runs = append(d.Runs, storage.Entry{Run: run})
+		return err
 	}
-	return append(receipts, Receipt{Err: err})
+	if b.ids.AnyNew() {
+		b.producers.Runs = append(b.producers.Runs, storage.Entry{Run: fresh})
+	}
+	return nil
 }
 
 // admit returns why the new messages must be refused, or nil. It applies the schema, max_backlog and the limits on
@@ -282,7 +305,10 @@ func (b *publication) write(entries []storage.Entry) (storage.End, error) {
 // feedQueues tells the queues the priorities, expiries and tickets of frames that were just appended. If the publish
 // has not locked the state, the frames have none.
 func (b *publication) feedQueues(entries []storage.Entry) {
-	for i := 0; b.state != nil && i < len(entries); i++ {
+	if b.state == nil {
+		return
+	}
+	for i := range entries {
 		b.state.feed(entries[i].Run.Bytes)
 	}
 }
@@ -291,20 +317,22 @@ func (b *publication) feedQueues(entries []storage.Entry) {
 // become final, and the receipts get the index to wait for. Otherwise they are rolled back, so that a retry is not
 // taken for a duplicate.
 func (b *publication) completeReceipts(entries []storage.Entry, receipts []Receipt, index uint64, failed error) {
-	d := b.producers
+	if b.ids == nil {
+		b.producers.Answer(entries, receipts, index, failed)
+		return
+	}
+	entry, receipt := &entries[0], &receipts[0] // a run with IDs is appended alone
 	switch {
-	case b.ids == nil:
-		d.Answer(entries, receipts, index, failed)
-	case receipts[0].Err != nil: // nothing was entered
+	case receipt.Err != nil: // removeDuplicates has refused the run, and entered nothing
 	case failed != nil:
 		b.state.ids.Table.Rollback()
-		receipts[0].Err = failed
+		receipt.Err = failed
 	default:
 		if b.ids.AnyNew() {
-			entries[0].Base = d.Runs[0].Base
-			d.Dirty = true
+			entry.Base = b.producers.Runs[0].Base
+			b.producers.Dirty = true
 		}
-		receipts[0] = Receipt{Index: index, Parts: b.state.ids.Commit(b.ids, entries[0].Base)}
+		*receipt = Receipt{Index: index, Parts: b.state.ids.Commit(b.ids, entry.Base)}
 	}
 }
 

@@ -21,16 +21,16 @@ const (
 
 // ack is the reply to one run, to a part of a run, or to one SETTLE.
 type ack struct {
-	target   uint64 // log index that must be durable before the ack is sent; 0 = none
-	base     uint64 // first offset assigned, or the ticket of a delayed run
-	sequence uint64 // the run's sequence, or the SETTLE's correlation id
-	records  uint32
-	level    protocol.Level
-	kind     ackKind
-	flags    uint8 // flags of the ACK frame
-	local    bool  // in a cluster: target only has to be synced on this node, not committed
-	refused  *protocol.Error
-	reply    *protocol.SettleReply // for a SETTLE; nil = every item took effect
+	awaits        uint64 // log index that must be durable before the ack is sent; 0 = none
+	base          uint64 // first offset assigned, or the ticket of a delayed run
+	sequence      uint64 // the run's sequence, or the SETTLE's correlation id
+	records       uint32
+	level         protocol.Level
+	kind          ackKind
+	flags         uint8 // flags of the ACK frame
+	flushSuffices bool  // in a cluster: that index only has to be flushed on this node, not committed
+	refused       *protocol.Error
+	reply         *protocol.SettleReply // for a SETTLE; nil = every item took effect
 
 	partition uint32 // with AckElsewhere: the one that base is in
 }
@@ -62,7 +62,7 @@ const ackChunkSize = int64(unsafe.Sizeof(ackChunk{})) // bytes
 // add sends a in order. If no earlier ack waits and a need not wait for durability, it goes straight to the send
 // buffer. Otherwise it joins the queue, which grows by one chunk at a time.
 func (q *ackQueue) add(o *sendBuffer, d *handle, a ack) {
-	if q.n == 0 && a.target == 0 {
+	if q.n == 0 && a.awaits == 0 {
 		q.encode(o, d.id, a)
 		return
 	}
@@ -156,12 +156,13 @@ func (o *sendBuffer) putAck(id uint32, a ack) {
 	if o.closed {
 		return
 	}
-	var h protocol.Header
 	if a.refused == nil {
 		position := protocol.AckPosition{Base: a.base, Flags: a.flags, Partition: a.partition}
 		o.pending = position.AppendAck(o.pendingBuffer(), a.level, id, a.records)
 		return
 	}
+	// The header holds the payload's size, so it is filled in after the error has been encoded behind it.
+	var h protocol.Header
 	at := len(o.pending)
 	o.pending = a.refused.AppendTo(append(o.pendingBuffer(), h[:]...))
 	head := protocol.HeaderOf(o.pending[at:])
@@ -169,44 +170,31 @@ func (o *sendBuffer) putAck(id uint32, a ack) {
 	head.SetAckFlags(a.flags & protocol.AckMore)
 }
 
-// sendDue moves every ack whose records are durable to the pending frames, and parks the handle for the next one. The
-// reader calls it after an append, and the disk's syncer calls it through wake. ackQueue.waiting ensures that only one
-// of them runs it at a time.
+// sendDue moves the acks that are due to the send buffer, and has the handle woken when the next one is. The reader
+// calls it after an append, and the goroutine that has flushed the log calls it through wake. ackQueue.waiting ensures
+// that only one of them runs it at a time.
 func (d *handle) sendDue() {
 	o := &d.conn.out
 	for {
-		durable, err := d.part.PartLog().DurableIndex()
+		durable, logErr := d.part.PartLog().DurableIndex()
 		o.mu.Lock()
-		for d.acks.n > 0 {
-			// An ack that is not due stops the loop, unless the log has reported an error.
-			if next := d.acks.peek(); !d.due(next, durable) {
-				if err == nil {
-					break
-				}
-				// This node has lost the leadership, and the next leader may still commit the run. The outcome is unknown, so
-				// the connection is closed instead of refusing the run.
-				if d.conn.cluster != nil && lostLeadership(err) {
-					o.mu.Unlock()
-					d.conn.abort(err)
-					return
-				}
-				next.refused = code.Of(err) // the log has failed, so the ack will never be due
-			}
-			d.acks.encode(o, d.id, d.acks.pop(o, d.conn.server))
+		if err := d.popDue(o, durable, logErr); err != nil {
+			o.mu.Unlock()
+			d.conn.abort(err)
+			return
 		}
-		// The reader may be waiting for fewer outstanding acks.
-		o.room.Signal()
+		o.room.Signal() // the reader may be waiting for fewer outstanding acks
 		o.removeWaiting(d)
 		if d.acks.n == 0 {
 			d.acks.waiting = false
 			o.mu.Unlock()
 			return
 		}
-		// Wait for the oldest remaining ack. If it has become due meanwhile, await does not park, and the loop sends it.
-		next := *d.acks.peek()
+		oldest := *d.acks.peek()
 		o.addWaiting(d)
 		o.mu.Unlock()
-		parked, err := d.await(&next)
+
+		parked, err := d.await(&oldest)
 		if err != nil {
 			d.conn.abort(err)
 			return
@@ -214,26 +202,48 @@ func (d *handle) sendDue() {
 		if parked {
 			return
 		}
+		// The ack has become due meanwhile.
 	}
+}
+
+// popDue moves the leading acks that are due to the send buffer; its mu is held. If the log has failed with logErr, the
+// other acks will never be due, so they are sent as refusals. An error means that the connection must be closed instead.
+func (d *handle) popDue(o *sendBuffer, durable uint64, logErr error) error {
+	for d.acks.n > 0 {
+		next := d.acks.peek()
+		switch {
+		case d.due(next, durable):
+		case logErr == nil:
+			return nil
+		case d.conn.cluster != nil && lostLeadership(logErr):
+			return logErr // the next leader may still commit the run, so neither an ack nor a refusal would be true
+		default:
+			next.refused = code.Of(logErr)
+		}
+		d.acks.encode(o, d.id, d.acks.pop(o, d.conn.server))
+	}
+	return nil
 }
 
 // due reports whether a may be sent, given the partition's durable index. An ack with replica_ack = leader is also due
 // once this node has flushed its run.
 func (d *handle) due(a *ack, durable uint64) bool {
-	return a.target <= durable || a.local && a.target <= d.part.LeaderAcks().FlushedIndex()
+	return a.awaits <= durable || a.flushSuffices && a.awaits <= d.part.LeaderAcks().FlushedIndex()
 }
 
 // await registers the handle to be woken when the ack a may be sent. That is normally when its log index is durable.
 // With replica_ack = leader, it is when this node has flushed the index. parked is false if that has already happened.
 func (d *handle) await(a *ack) (parked bool, err error) {
-	if a.local {
-		return d.part.LeaderAcks().AwaitFlushed(&d.waiter, a.target)
+	if a.flushSuffices {
+		return d.part.LeaderAcks().AwaitFlushed(&d.waiter, a.awaits)
 	}
-	return d.part.PartLog().AwaitDurable(&d.waiter, a.target)
+	return d.part.PartLog().AwaitDurable(&d.waiter, a.awaits)
 }
 
-// wake is the Wake callback of the handle's waiter. One fsync wakes the handles of many partitions in turn. If another
-// handle of the connection is due, its wake is certain to follow, so only the last one starts the write.
+// wake is called when the log index that the handle waits for has become durable, and sends the acks that are due.
+//
+// One flush wakes the handles of many partitions in turn, and their acks should leave in one write. So the write is left
+// to the connection's longest waiting handle if that is due too, because its wake is then certain to follow.
 func (d *handle) wake() {
 	d.sendDue()
 	o := &d.conn.out
@@ -244,9 +254,10 @@ func (d *handle) wake() {
 		o.mu.Unlock()
 		return
 	}
-	first := *next.acks.peek()
+	nextAck := *next.acks.peek()
 	o.mu.Unlock()
-	if durable, err := next.part.PartLog().DurableIndex(); err != nil || !next.due(&first, durable) {
+	durable, err := next.part.PartLog().DurableIndex()
+	if wakeFollows := err == nil && next.due(&nextAck, durable); !wakeFollows {
 		d.conn.kick()
 	}
 }

@@ -40,7 +40,7 @@ func withWaitingHandles(t *testing.T, targets []uint64, test func(handles []*han
 			require.NoError(t, err)
 			d := &handle{conn: c, id: uint32(i + 1), part: p}
 			d.waiter.Wake = func() {} // the test calls wake
-			d.acks.add(&c.out, d, ack{target: targets[i], records: 1, level: protocol.LevelDurable})
+			d.acks.add(&c.out, d, ack{awaits: targets[i], records: 1, level: protocol.LevelDurable})
 			c.out.addWaiting(d)
 			handles = append(handles, d)
 		}

@@ -178,8 +178,7 @@ func (b *runBatch) reviewOutcomes() {
 			b.unconfirmed = b.unconfirmed || needsBarrier(done.Err)
 		}
 	}
-	// ahead says that the partition acknowledges runs before they are committed; see ackLevel.
-	b.ahead = b.part.LeaderAcks().AcksAhead()
+	b.acksBeforeCommit = b.part.LeaderAcks().AcksAhead()
 }
 
 // confirmRuns is called before the acks of the current read are queued. An ack can only say that a run was stored or

@@ -91,11 +91,11 @@ func storesAsSent(r *protocol.Run, topic *broker.Settings) bool {
 	return (r.Decompressed == r.LZ4 || topic.Compress) && (r.LZ4 == 0 || keepsLZ4(topic))
 }
 
-// decompressRun returns a verified run without compressed frames, for a topic that does not store them. Its producer
-// has not yet seen that a setting was changed, or that the topic was created again.
-func decompressRun(r protocol.Run, check func([]byte, uint32) (protocol.Run, error), maxMessage uint32) (protocol.Run, error) {
+// decompressRun returns the frames of a verified run without compression, for a topic that does not store it. The
+// producer has not yet seen that a setting was changed, or that the topic was created again.
+func decompressRun(r *protocol.Run) ([]byte, error) {
 	if r.Decompressed > protocol.MaxDecompressed {
-		return protocol.Run{}, &protocol.Error{Code: protocol.TooLarge, Detail: "records of a run that the topic stores decompressed",
+		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "records of a run that the topic stores decompressed",
 			Actual: uint64(r.Decompressed), Limit: protocol.MaxDecompressed, Setting: "decompressed"}
 	}
 	out := make([]byte, 0, len(r.Bytes)+int(r.Decompressed))
@@ -103,11 +103,11 @@ func decompressRun(r protocol.Run, check func([]byte, uint32) (protocol.Run, err
 		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
 		var err error
 		if out, err = protocol.AppendDecompressed(out, f); err != nil {
-			return protocol.Run{}, err
+			return nil, err
 		}
 		rest = rest[len(f):]
 	}
-	return check(out, maxMessage) // an LZ4 frame may have held a larger message
+	return out, nil
 }
 
 // frameHead has room for a frame's header, its longest prelude and the size of its compressed records.

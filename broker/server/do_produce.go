@@ -57,15 +57,17 @@ type producedRun struct {
 	handle   *handle
 	run      protocol.Run // verified, unless refused is set
 
-	batch *runBatch // set by pass.add, unless refused is set
-	entry int       // position in batch
-	waits bool      // queueAcks must call sendDue for its handle
+	batch      *runBatch // set by pass.add, unless refused is set
+	entry      int       // position in batch
+	startsWait bool      // its ack is the first to wait in the handle's queue, so queueAcks must call sendDue
 }
 
-// produce verifies the PRODUCE run at the start of b in place, and adds it to conn.runs for the next pass. used is the
-// number of bytes of b consumed. It is 0 if the run is incomplete, or if a publish loop is reading and only the
-// connection's reader may handle the run (see allowed). An error ends the connection, while a refusal of the run goes
-// into its ack.
+// produce takes the PRODUCE run at the start of b, and returns how many bytes of b it has consumed. It verifies the run
+// in place, and adds it to conn.runs for the next pass. A refusal of the run goes into its ack, while an error ends the
+// connection.
+//
+// It consumes nothing, and must be called again, while the run is incomplete. The same holds if the run is a kind of
+// traffic that is not allowed to the caller, which is then a publish loop.
 //
 // A run that is refused because of its header is not buffered. Its bytes are discarded as they arrive, so a refusal
 // costs no memory.
@@ -76,12 +78,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	if h.KeySize() != 0 || h.PayloadSize() != 0 {
 		return 0, &protocol.Error{Code: protocol.BadFrame, Detail: "PRODUCE header with key or payload"}
 	}
-	size := h.RunBytes()
-	// Consecutive runs usually have the same handle, so the last lookup is cached.
-	if c.lastHandle == nil || c.lastHandle.id != h.Handle() {
-		c.lastHandle = c.handles[h.Handle()]
-	}
-	d := c.lastHandle
+	d := c.handleOfRun(h)
 	// Another node leads the partition. Forwarding can wait for that node, which a publish loop must not do.
 	if d != nil && d.route != nil {
 		c.loop.seen |= otherTraffic
@@ -90,12 +87,11 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		}
 	}
 	r := producedRun{sequence: h.Offset(), level: h.Level(), handle: d}
-	// The handle is unknown, or its OPEN has failed. Refuse the run, and skip its bytes.
+	// The handle is unknown, or its OPEN has failed.
 	if d == nil || d.route != nil && !c.awaitRoute(d) {
 		r.refused = &protocol.Error{Code: protocol.UnknownHandle, Detail: fmt.Sprintf("handle %d", h.Handle())}
 		c.refuseRunNow(h.Handle(), r)
-		c.skipBytes = uint64(size)
-		return protocol.HeaderSize, nil
+		return c.skipFrames(h), nil
 	}
 	if c.gate != nil {
 		if err := c.reviewRights(); err != nil {
@@ -105,18 +101,16 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	if d.route != nil {
 		return c.forwardRun(d, h, b)
 	}
+
 	// The header alone can be enough to refuse the run. Otherwise wait until the whole run is in the buffer.
 	settings := d.part.Topic().Settings()
-	refused, more := c.checkRunHeader(d, h, b, settings)
-	if more {
-		return 0, nil
-	}
-	total := protocol.HeaderSize + int(size)
-	if refused == nil && len(b) < total {
-		return 0, nil
-	}
-	if refused == nil {
-		refused = c.mayRedriveRun(d, h, b[:total])
+	total := protocol.HeaderSize + int(h.RunBytes())
+	r.refused = c.checkRunHeader(d, h, b, settings)
+	if r.refused == nil {
+		if len(b) < total {
+			return 0, nil
+		}
+		r.refused = c.mayRedriveRun(d, h, b[:total])
 	}
 	// Earlier SETTLEs of this handle are still batched, and must take effect before the run.
 	if d.settles > 0 {
@@ -125,65 +119,112 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	// GOAWAY names this run, so that the client knows which runs will still be answered.
 	c.lastRun.Store(r.sequence)
 	c.server.counts.runs.Add(1)
-	if refused != nil {
-		r.refused = refused
+	if r.refused != nil {
 		c.addRun(&r)
-		c.skipBytes = uint64(size)
-		return protocol.HeaderSize, nil
+		return c.skipFrames(h), nil
 	}
-	// Verify the frames. Redrives and Kafka batches have layouts that a normal publish may not use.
-	check := protocol.CheckRun
-	if h.RunFlags()&protocol.RunRedrive != 0 {
-		check = protocol.CheckRedriveRun
-	} else if h.RunFlags()&protocol.RunRedriveAll != 0 {
-		check = protocol.CheckRedriveAllRun
-	} else if startsWithKafkaFrame(b[protocol.HeaderSize:total]) {
-		check = func(run []byte, maxMessage uint32) (protocol.Run, error) {
-			return checkKafkaRun(run, maxMessage, settings)
-		}
-	}
-	maxMessage := settings.MaxMessageBytes
-	// A run that was converted from a compressed batch met the size limit while it was compressed.
-	if h.RunFlags()&rpc.RunConverted != 0 && countsCompressed(b[protocol.HeaderSize:total], settings) {
-		maxMessage = max(maxMessage, protocol.MaxDecompressed)
-	}
-	whole, err := check(b[protocol.HeaderSize:total:total], maxMessage)
-	if err == nil && h.RunFlags()&protocol.RunRedrive != 0 {
-		err = d.part.Groups().CheckClassicRecipients(redrives.GroupTickets(whole.Bytes))
-	}
-	transactional := h.RunFlags()&rpc.RunTransactional != 0
-	// A transactional run is always made durable, because a lost suffix of the log would tear a committed transaction.
-	if err == nil && transactional {
-		err = txnstate.CheckRun(&whole)
-		r.level = max(settings.Effective(r.level), protocol.LevelDurable) // a lost suffix would tear a committed transaction
-	}
-	if err == nil && transactional && c.gate != nil {
-		err = d.mayContinueTransaction(&whole)
-	}
-	// Charge the run to the user's quota.
-	if err == nil && c.gate != nil {
-		err = c.gate.Spend(uint64(len(whole.Bytes)), whole.Records)
-	}
-	// If the acks may be far larger than the run, send them before more runs are read.
-	c.appendDue = err == nil && amplifies(&whole)
-	if err == nil && !storesAsSent(&whole, settings) {
-		whole, err = decompressRun(whole, check, maxMessage)
-		c.appendDue = true // so that a connection holds one decompressed run at most
-	}
-	if err != nil {
+	if err := c.acceptRun(&r, h.RunFlags(), b[protocol.HeaderSize:total:total], settings); err != nil {
 		r.refused = protocol.AsError(err)
-	} else {
-		r.level, r.run = settings.Effective(r.level), whole
-		r.run.Resumes, r.run.Transactional = h.RunFlags()&protocol.RunResume != 0, transactional
-		r.run.Emitted = h.RunFlags()&rpc.RunEmitted != 0
 	}
 	c.addRun(&r)
 	return total, nil
 }
 
-// addRun adds r to the runs of the current read. It also classifies the read as traffic, which decides whether a
-// publish loop may serve the connection. A loop serves many connections, so slow work stays with the reader: a large
-// read, an early append, validation against a schema, or a search for IDs in other partitions.
+// handleOfRun returns the handle that a PRODUCE header names, or nil. Consecutive runs usually have the same handle, so
+// the last lookup is cached.
+func (c *conn) handleOfRun(h *protocol.Header) *handle {
+	if c.lastHandle == nil || c.lastHandle.id != h.Handle() {
+		c.lastHandle = c.handles[h.Handle()]
+	}
+	return c.lastHandle
+}
+
+// skipFrames has the frames of a refused run discarded as they arrive. It returns the bytes that are consumed at once,
+// which are those of the header.
+func (c *conn) skipFrames(h *protocol.Header) (used int) {
+	c.skipBytes = uint64(h.RunBytes())
+	return protocol.HeaderSize
+}
+
+// acceptRun verifies the frames of a run whose header has these flags, and charges them to the user's quota. It then
+// gives r the frames to append and the durability level to wait for. An error refuses the run, and leaves r unchanged.
+func (c *conn) acceptRun(r *producedRun, flags uint32, frames []byte, topic *broker.Settings) error {
+	maxMessage := topic.MaxMessageBytes
+	// A run that was converted from a compressed batch met the size limit while it was compressed.
+	if flags&rpc.RunConverted != 0 && countsCompressed(frames, topic) {
+		maxMessage = max(maxMessage, protocol.MaxDecompressed)
+	}
+	run, err := checkFrames(frames, flags, maxMessage, topic)
+	if err != nil {
+		return err
+	}
+	if flags&protocol.RunRedrive != 0 {
+		if err := r.handle.part.Groups().CheckClassicRecipients(redrives.GroupTickets(run.Bytes)); err != nil {
+			return err
+		}
+	}
+	level := topic.Effective(r.level)
+	transactional := flags&rpc.RunTransactional != 0
+	if transactional {
+		if err := c.checkTransactional(r.handle, &run); err != nil {
+			return err
+		}
+		// If a power cut took the end of the log, a committed transaction would lack some of its messages.
+		level = max(level, protocol.LevelDurable)
+	}
+	if c.gate != nil {
+		if err := c.gate.Spend(uint64(len(run.Bytes)), run.Records); err != nil {
+			return err
+		}
+	}
+
+	// Two kinds of run take far more memory than their bytes, so they are appended before the next one is read.
+	c.appendDue = acksMayOutgrow(&run)
+	if !storesAsSent(&run, topic) {
+		c.appendDue = true
+		plain, err := decompressRun(&run)
+		if err != nil {
+			return err
+		}
+		// Verify the result too, because an LZ4 frame may have held a larger message.
+		if run, err = checkFrames(plain, flags, maxMessage, topic); err != nil {
+			return err
+		}
+	}
+	run.Resumes = flags&protocol.RunResume != 0
+	run.Transactional = transactional
+	run.Emitted = flags&rpc.RunEmitted != 0
+	r.run, r.level = run, level
+	return nil
+}
+
+// checkFrames verifies the frames of a run whose header has these flags. Redriven dead letters and Kafka batches have
+// layouts that an ordinary publish may not use, so each has its own check.
+func checkFrames(frames []byte, flags uint32, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
+	switch {
+	case flags&protocol.RunRedrive != 0:
+		return protocol.CheckRedriveRun(frames, maxMessage)
+	case flags&protocol.RunRedriveAll != 0:
+		return protocol.CheckRedriveAllRun(frames, maxMessage)
+	case startsWithKafkaFrame(frames):
+		return checkKafkaRun(frames, maxMessage, topic)
+	}
+	return protocol.CheckRun(frames, maxMessage)
+}
+
+// checkTransactional refuses a run of a producer's transaction if it is malformed, or if the user may not add to that
+// transaction.
+func (c *conn) checkTransactional(d *handle, run *protocol.Run) error {
+	if err := txnstate.CheckRun(run); err != nil {
+		return err
+	}
+	if c.gate == nil { // there are no users
+		return nil
+	}
+	return d.mayContinueTransaction(run)
+}
+
+// addRun adds r to the runs of the current read, and notes which kind of traffic it is.
 func (c *conn) addRun(r *producedRun) {
 	if c.runs == nil {
 		c.runs, _ = c.server.spares.runs.take()
@@ -191,13 +232,17 @@ func (c *conn) addRun(r *producedRun) {
 	c.runs = append(c.runs, *r)
 	c.runBytes += max(len(r.run.Bytes), int(r.run.Decompressed))
 	c.appendDue = c.appendDue || len(c.runs) >= maxRuns
+
+	// The kind decides whether a publish loop may serve the connection. A loop serves many connections, so whatever
+	// would hold up the others stays with the connection's own reader.
+	part := r.handle.part
+	largeRead := c.appendDue || c.runBytes > maxLoopRead
 	switch {
-	case c.appendDue, c.runBytes > maxLoopRead, r.handle.part.HasSchema(), r.handle.part.AsksOthers(&r.run):
+	case largeRead, part.HasSchema(), part.AsksOthers(&r.run): // validating, and asking other partitions for IDs, is slow
 		c.loop.seen |= otherTraffic
 	case r.refused != nil: // a refusal waits for nothing, so it suits either kind of loop
-	// The topic acknowledges runs before their commit. Those acks must not be delayed by a loop's commitWait.
-	case c.cluster != nil && r.handle.part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
-		c.loop.seen |= otherTraffic
+	case c.cluster != nil && part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
+		c.loop.seen |= otherTraffic // a loop waits for the commit, and these acks must come before it
 	case c.cluster != nil, r.level >= protocol.LevelDurable:
 		c.loop.seen |= durableRuns
 	default:
@@ -206,9 +251,9 @@ func (c *conn) addRun(r *producedRun) {
 }
 
 // ackLevel returns the level at which a run is acknowledged. In a cluster only a committed run survives the loss of the
-// leader, so the level is raised to quorum unless the run may be acknowledged ahead of its commit.
-func (c *conn) ackLevel(level protocol.Level, ahead bool) protocol.Level {
-	if c.cluster != nil && level != protocol.LevelNone && !ahead {
+// leader, so the level is raised to quorum, unless the run may be acknowledged before its commit.
+func (c *conn) ackLevel(level protocol.Level, beforeCommit bool) protocol.Level {
+	if c.cluster != nil && level != protocol.LevelNone && !beforeCommit {
 		return protocol.LevelQuorum
 	}
 	return level
@@ -223,47 +268,54 @@ func (c *conn) reportedLevel(level protocol.Level) protocol.Level {
 	return level
 }
 
-// checkRunHeader validates a run's header. A run above protocol.MaxRun must be a single frame, so that frame's header
-// is checked too; more reports that it has not arrived yet.
-func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker.Settings) (refused *protocol.Error, more bool) {
-	size := h.RunBytes()
+// knownRunFlags are the flags that a PRODUCE header may have.
+const knownRunFlags = protocol.RunRedrive | protocol.RunRedriveAll | protocol.RunResume |
+	rpc.RunConverted | rpc.RunTransactional | rpc.RunEmitted
+
+// checkRunHeader returns the refusal of a run that needs no more than the start of the run, which is in b. Nil only
+// means that there is none so far: the caller checks again when more of the run has arrived.
+func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, topic *broker.Settings) *protocol.Error {
 	if refused := d.mayWrite(); refused != nil {
-		return refused, false
+		return refused
 	}
 	// Options.Refuse lets tests inject refusals.
 	if refuse := c.server.options.Refuse; refuse != nil {
 		if err := refuse("PRODUCE"); err != nil {
-			return protocol.AsError(err), false
+			return protocol.AsError(err)
 		}
 	}
-	switch level := h.Level(); {
+	size, level := h.RunBytes(), h.Level()
+	switch {
 	case c.server.draining.Load():
-		return &protocol.Error{Code: protocol.ShuttingDown}, false
+		return &protocol.Error{Code: protocol.ShuttingDown}
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunRedriveAll|protocol.RunResume|rpc.RunConverted|rpc.RunTransactional|rpc.RunEmitted) != 0:
-		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}
+	case h.RunFlags()&^knownRunFlags != 0:
+		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}
 	case level == protocol.LevelNone && h.RunFlags()&rpc.RunTransactional != 0:
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional run must be acknowledged"}, false
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional run must be acknowledged"}
 	case size < protocol.MinFrame:
-		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("run of %d bytes is too short for a frame", size)}, false
-	case size <= protocol.MaxRun:
-		return nil, false
-	case len(b) < 2*protocol.HeaderSize:
-		return nil, true
+		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("run of %d bytes is too short for a frame", size)}
+	case size > protocol.MaxRun && len(b) >= 2*protocol.HeaderSize:
+		return checkLargeRun(size, b[protocol.HeaderSize:], topic)
 	}
-	// The run is larger than MaxRun, so it must be exactly one frame within the topic's limit.
-	frame, err := protocol.SizeStored(b[protocol.HeaderSize:], protocol.MaxDataFrame)
+	return nil
+}
+
+// checkLargeRun refuses a run above protocol.MaxRun unless it is one frame within the topic's limit, because only a
+// single large message may need so much of the read buffer. frames has at least the header of the first frame.
+func checkLargeRun(size uint32, frames []byte, topic *broker.Settings) *protocol.Error {
+	first, err := protocol.SizeStored(frames, protocol.MaxDataFrame)
 	if err != nil {
-		return protocol.AsError(err), false
+		return protocol.AsError(err)
 	}
-	if frame != int(size) {
-		return &protocol.Error{Code: protocol.TooLarge, Detail: "run of several frames", Actual: uint64(size), Limit: protocol.MaxRun, Setting: "run"}, false
+	if first != int(size) {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "run of several frames", Actual: uint64(size), Limit: protocol.MaxRun, Setting: "run"}
 	}
-	if limit := uint64(s.MaxMessageBytes) + frameSlack; uint64(size) > limit {
-		return &protocol.Error{Code: protocol.TooLarge, Detail: "frame", Actual: uint64(size), Limit: limit, Setting: "max_message_bytes"}, false
+	if limit := uint64(topic.MaxMessageBytes) + frameSlack; uint64(size) > limit {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "frame", Actual: uint64(size), Limit: limit, Setting: "max_message_bytes"}
 	}
-	return nil, false
+	return nil
 }
 
 // frameSlack is the allowance for the key, headers, prelude and tail in a frame of one message, bytes.
@@ -294,7 +346,7 @@ func (c *conn) queueAcks() {
 	for i := range c.runs {
 		r := &c.runs[i]
 		r.handle.queueAck(o, r)
-		r.waits = r.handle.acks.startWaiting()
+		r.startsWait = r.handle.acks.startWaiting()
 		if r.refused == nil {
 			accepted++
 		}
@@ -303,7 +355,7 @@ func (c *conn) queueAcks() {
 	c.server.options.Meters.Answered(metrics.ProduceRuns, accepted)
 	// sendDue takes the send buffer's lock itself.
 	for i := range c.runs {
-		if r := &c.runs[i]; r.waits {
+		if r := &c.runs[i]; r.startsWait {
 			r.handle.sendDue()
 		}
 	}
@@ -312,25 +364,28 @@ func (c *conn) queueAcks() {
 	c.runs, c.runBytes, c.appendDue = nil, 0, false
 }
 
-// queueAck queues the answer to one run after its append; sendBuffer.mu is held. A stored run gets an ack, at a level
-// that depends on whether it may be acknowledged before the cluster has committed it. A refused run gets its error,
-// which is also counted in the metrics and noted for the partition's diagnosis.
+// queueAck queues the answer to one run after its append; sendBuffer.mu is held. A refusal is also counted in the
+// metrics, and noted for the partition's diagnosis.
 func (d *handle) queueAck(o *sendBuffer, r *producedRun) {
 	if r.refused == nil {
-		e, done := &r.batch.entries[r.entry], &r.batch.outcomes[r.entry]
-		if done.Err == nil {
-			// Tickets and duplicates always wait for the commit. A lost ticket would be reassigned to another message,
-			// and a duplicate refers to frames that may still be lost. A transaction must not commit without its runs.
-			ahead := r.batch.ahead && !delayed(&e.Run) && !e.Run.Transactional && !slices.ContainsFunc(done.Parts, repeated)
-			r.level = d.conn.ackLevel(r.level, ahead)
-			d.queueAccepted(o, r, e, done)
+		receipt := &r.batch.outcomes[r.entry]
+		if receipt.Err == nil {
+			d.queueAccepted(o, r, &r.batch.entries[r.entry], receipt)
 			return
 		}
-		r.refused = code.Of(done.Err)
+		r.refused = code.Of(receipt.Err)
 	}
 	d.conn.server.countRefusedRun(r.refused.Code)
 	d.part.Intake().NoteRefusal(uint64(r.run.Records), r.refused)
 	d.acks.add(o, d, ack{sequence: r.sequence, refused: r.refused})
+}
+
+// mayAckBeforeCommit reports whether a run that a cluster's leader has stored may be acknowledged before a majority has
+// it. The topic must allow that, with replica_ack = leader, and the loss of the run must harm nothing else: a delayed
+// run's ticket would be given to another message, a transaction would commit without the run, and the ack of a duplicate
+// would vouch for a first copy that is lost.
+func mayAckBeforeCommit(b *runBatch, run *protocol.Run, receipt *partition.Receipt) bool {
+	return b.acksBeforeCommit && !delayed(run) && !run.Transactional && !slices.ContainsFunc(receipt.Parts, repeated)
 }
 
 // repeated reports whether the messages of p were published before, with the same content or a different one.
@@ -338,17 +393,18 @@ func repeated(p producerstate.Part) bool { return p.Duplicate || p.Conflict }
 
 // queueAccepted queues the acks of a run that was not refused. Most runs get one ack. If deduplication split the run
 // into new and repeated messages, each part gets an ack of its own, and AckMore marks all but the last.
-func (d *handle) queueAccepted(o *sendBuffer, r *producedRun, e *storage.Entry, done *partition.Receipt) {
+func (d *handle) queueAccepted(o *sendBuffer, r *producedRun, e *storage.Entry, receipt *partition.Receipt) {
 	if r.level == protocol.LevelNone {
 		return
 	}
-	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.reportedLevel(r.level)}
+	level := d.conn.ackLevel(r.level, mayAckBeforeCommit(r.batch, &e.Run, receipt))
+	a := ack{base: e.Base, sequence: r.sequence, records: uint32(e.Run.Records), level: d.conn.reportedLevel(level)}
 	// The ack must wait unless the run is already known to be durable.
-	if r.level >= protocol.LevelDurable && done.Index > r.batch.durable {
-		// local means that this node's flush is enough, without the commit by a majority.
-		a.target, a.local = done.Index, d.conn.cluster != nil && r.level == protocol.LevelDurable
+	if level >= protocol.LevelDurable && receipt.Index > r.batch.durable {
+		a.awaits = receipt.Index
+		a.flushSuffices = d.conn.cluster != nil && level == protocol.LevelDurable
 	}
-	if done.Parts == nil {
+	if receipt.Parts == nil {
 		// Delayed messages have no offsets yet, so the ack carries their ticket.
 		if delayed(&e.Run) {
 			a.flags = protocol.AckTicket
@@ -356,30 +412,39 @@ func (d *handle) queueAccepted(o *sendBuffer, r *producedRun, e *storage.Entry, 
 		d.acks.add(o, d, a)
 		return
 	}
-	for i, part := range done.Parts {
-		a.base, a.records, a.flags = part.Base, part.Records, 0
-		if part.Ticket {
-			a.flags |= protocol.AckTicket
-		}
-		if part.Duplicate {
-			a.flags |= protocol.AckDuplicate
-		}
-		if part.Conflict {
-			a.flags |= protocol.AckConflict
-			d.part.Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
-		}
-		if part.Cancelled {
-			a.flags |= protocol.AckCancelled
-		}
+	for i, part := range receipt.Parts {
+		a.base, a.records, a.flags = part.Base, part.Records, ackFlags(part)
 		if part.Elsewhere {
-			a.flags |= protocol.AckElsewhere
 			a.partition = part.Partition
 		}
-		if i+1 < len(done.Parts) {
+		if part.Conflict {
+			d.part.Intake().NoteRefusal(uint64(part.Records), &protocol.Error{Code: protocol.IDConflict})
+		}
+		if i+1 < len(receipt.Parts) {
 			a.flags |= protocol.AckMore
 		}
 		d.acks.add(o, d, a)
 	}
+}
+
+// ackFlags returns the flags with which an ACK tells the producer what deduplication has found for some of its messages.
+func ackFlags(part producerstate.Part) (flags uint8) {
+	if part.Ticket {
+		flags |= protocol.AckTicket
+	}
+	if part.Duplicate {
+		flags |= protocol.AckDuplicate
+	}
+	if part.Conflict {
+		flags |= protocol.AckConflict
+	}
+	if part.Cancelled {
+		flags |= protocol.AckCancelled
+	}
+	if part.Elsewhere {
+		flags |= protocol.AckElsewhere
+	}
+	return flags
 }
 
 // refuseRunNow writes a refusal straight to the send buffer. It is for an unknown or remote handle, which has no ack

@@ -107,12 +107,12 @@ func (c *conn) awaitRoute(d *handle) bool {
 // run to the leader, which verifies and acknowledges it. used is 0 if the run is still incomplete. A refusal is sent
 // from here, after the acks of earlier runs, and the run's bytes are discarded as they arrive.
 func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, err error) {
-	refused, more := c.checkRunHeader(d, h, b, d.topic().Settings())
+	refused := c.checkRunHeader(d, h, b, d.topic().Settings())
 	if refused == nil && d.route.remote.Retired() {
-		refused, more = errStaleHandle, false
+		refused = errStaleHandle
 	}
 	total := protocol.HeaderSize + int(h.RunBytes())
-	if more || refused == nil && len(b) < total {
+	if refused == nil && len(b) < total {
 		return 0, nil
 	}
 	if refused == nil {
@@ -129,8 +129,7 @@ func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, er
 	}
 	c.server.service.Monitor.NoteRefusal(d.topic().Name(), 1, refused)
 	c.refuseRunNow(d.id, producedRun{sequence: h.Offset(), refused: refused})
-	c.skipBytes = uint64(h.RunBytes())
-	return protocol.HeaderSize, nil
+	return c.skipFrames(h), nil
 }
 
 // forwardSettle forwards a SETTLE to the subscription's leader, and returns false if the subscription is local. In both

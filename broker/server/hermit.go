@@ -187,7 +187,7 @@ func (l *legacyProducer) appendFrames(frames []byte, counts []uint32) {
 	a := ack{base: l.one[0].Base, level: level, refused: code.Of(err)}
 	// The acks wait until the log is durable up to this index.
 	if err == nil && level >= protocol.LevelDurable {
-		a.target = end.Index
+		a.awaits = end.Index
 	}
 	if a.refused == nil || a.refused.Code != protocol.SchemaViolation {
 		l.answerFrames(a, counts)

@@ -2,9 +2,9 @@ package server
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// amplifies reports whether the acks of a verified run may be far larger than the run. Each duplicate ID can need its
+// acksMayOutgrow reports whether the acks of a verified run may be far larger than the run. Each duplicate ID can need its
 // own ACK, and compresses to almost nothing.
-func amplifies(r *protocol.Run) bool {
+func acksMayOutgrow(r *protocol.Run) bool {
 	return r.Decompressed != 0 && 8*r.Records > uint64(len(r.Bytes)) && protocol.Frame(r.Bytes).HasIDs()
 }
 

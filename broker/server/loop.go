@@ -131,7 +131,7 @@ func (l *publishLoop) run() {
 		waits := p.replicated && commits.begin(p)
 		p.storeAll()
 		if p.flushes && l.startFlush(p) {
-			logs = appendLogs(logs[:0], p.batches)
+			logs = logsToFlush(logs[:0], p.batches)
 			storage.FlushAs(l.caller, logs)
 			clear(logs)
 		}
@@ -150,7 +150,7 @@ func (l *publishLoop) run() {
 		if committed && len(l.ready) == 0 {
 			commits.pause()
 		}
-		if p.room > maxKeptRuns { // do not keep the memory of an unusually large pass
+		if p.capacity > maxKeptRuns { // do not keep the memory of an unusually large pass
 			p = new(pass)
 		}
 	}

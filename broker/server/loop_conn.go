@@ -121,7 +121,7 @@ func (c *conn) completePass(p *pass, unflushed bool) {
 	}
 	p.store(own)
 	if unflushed {
-		for _, log := range appendLogs(nil, own) {
+		for _, log := range logsToFlush(nil, own) {
 			log.RequestSync()
 		}
 	}

@@ -23,13 +23,14 @@ const (
 // ack. A reader's pass holds one read of its connection. A publish loop's pass holds one read of every ready
 // connection.
 //
-// Ownership: one goroutine fills it. Any number may then append and write its batches.
+// Ownership: one goroutine fills it. Any number may then append and write its batches, because a publish loop that
+// stalls on one partition gives the connections back to their readers, and each finishes the batches that it needs.
 type pass struct {
-	conns   []*conn
-	batches []*runBatch                     // one per partition; the elements beyond the slice's length are kept for reuse
-	index   map[*broker.Partition]*runBatch // all batches but the first, so that a pass with one partition needs no map
-	bytes   int
-	room    int // total capacity of the batches' entries; an oversized pass is not reused
+	conns    []*conn
+	batches  []*runBatch                     // one per partition; the elements beyond the slice's length are kept for reuse
+	index    map[*broker.Partition]*runBatch // all batches but the first, so that a pass with one partition needs no map
+	bytes    int
+	capacity int // total capacity of the batches' entries; an oversized pass is not reused
 
 	publishers   int // conns that have a run; the others read nothing, or only a part of one
 	preparations []preparation
@@ -48,16 +49,16 @@ type runBatch struct {
 	growth   storage.Growth
 	prepares bool // it is in pass.preparations
 
-	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O, and virtual time
-	// would stop for a goroutine that waits for a mutex.
-	lock        chan struct{}
-	outcomes    []partition.Receipt // one per appended entry
-	moved       bool                // the partition's end may have advanced, so its consumers must be woken
-	written     bool
-	writeErr    error
-	ahead       bool  // in a cluster: runs may be acknowledged ahead of their commit
-	unconfirmed bool  // in a cluster: a refusal holds only if this node still leads
-	unknown     error // in a cluster: why runs that failed may still be committed
+	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O.
+	// It is no mutex, because the virtual time of tests stops while a goroutine waits for one.
+	lock             chan struct{}
+	outcomes         []partition.Receipt // one per appended entry
+	wakeReaders      bool                // the log may have new messages for them; a delayed run has none yet
+	written          bool
+	writeErr         error
+	acksBeforeCommit bool  // in a cluster: replica_ack = leader is in force
+	unconfirmed      bool  // in a cluster: a refusal holds only if this node still leads
+	unknown          error // in a cluster: why runs that failed may still be committed
 
 	// set before the acks are queued, by a goroutine that has the pass to itself
 	durable uint64 // an index that is known to be durable
@@ -79,10 +80,9 @@ func (p *pass) add(c *conn) {
 		}
 		b := p.batchOf(r.handle.part)
 		r.batch, r.entry = b, len(b.entries)
-		// room is the capacity of all batches, by which a loop decides whether the pass is too large to keep.
-		p.room -= cap(b.entries)
+		p.capacity -= cap(b.entries)
 		b.entries = append(b.entries, storage.Entry{Run: r.run})
-		p.room += cap(b.entries)
+		p.capacity += cap(b.entries)
 		b.searches = append(b.searches, b.part.StartIDSearch(&r.run))
 		b.growth.Bytes += int64(len(r.run.Bytes))
 		b.growth.Records += r.run.Records
@@ -132,16 +132,15 @@ func (p *pass) reset() {
 	}
 	clear(p.conns)
 	clear(p.index)
-	*p = pass{conns: p.conns[:0], batches: p.batches[:0], index: p.index, room: p.room}
+	*p = pass{conns: p.conns[:0], batches: p.batches[:0], index: p.index, capacity: p.capacity}
 }
 
 // staged reports whether the appends only buffer their frames, and leave the system call to pass.write. That lets
 // several partitions or connections share one write.
 func (p *pass) staged() bool { return p.shared || len(p.batches) > 1 }
 
-// store appends the given batches of the pass to their logs, and then writes them to the kernel. After a stalled pass
-// was handed off, several readers store overlapping batches, so each step is done under the batch's lock and skipped if
-// it is already done.
+// store appends the given batches of the pass to their logs, and then writes them to the kernel. Several readers
+// may store the same batch, so each step is done under the batch's lock, and skipped if it is already done.
 func (p *pass) store(batches []*runBatch) {
 	for _, b := range batches {
 		p.appendBatch(b)
@@ -158,8 +157,7 @@ func (p *pass) store(batches []*runBatch) {
 	}
 }
 
-// appendBatch appends those runs of b to the partition's log that are not appended yet. Several goroutines may call it
-// for one batch after a stalled pass was handed off, so it holds the batch's lock.
+// appendBatch appends those runs of b to the partition's log that are not appended yet.
 func (p *pass) appendBatch(b *runBatch) {
 	b.lock <- struct{}{}
 	for len(b.outcomes) < len(b.entries) {
@@ -168,40 +166,53 @@ func (p *pass) appendBatch(b *runBatch) {
 	<-b.lock
 }
 
-// appendNext appends as many of the batch's remaining entries as can share one call. A delayed run is scheduled alone,
-// a redriven run or one with a search is appended alone, and the merged runs of several connections stop at maxMerged.
+// appendNext appends the next of the batch's remaining runs, together with as many as can go into the same call, and
+// adds their outcomes.
 func (p *pass) appendNext(b *runBatch) {
-	rest, searches := b.entries[len(b.outcomes):], b.searches[len(b.outcomes):]
-	// Runs of different connections can be merged only in a pass with several connections and batches.
-	merged := len(p.conns) > 1 && len(p.batches) > 1
-	n, size := 0, 0
-	for ; n < len(rest) && !delayed(&rest[n].Run) && searches[n] == nil; n++ {
-		size += len(rest[n].Run.Bytes)
-		if n > 0 && (merged && size > maxMerged || redriven(&rest[0].Run) || redriven(&rest[n].Run)) {
-			break
-		}
-	}
+	done := len(b.outcomes)
+	rest, searches := b.entries[done:], b.searches[done:]
 	// If the loop flushes the whole pass itself, the append need not request a flush.
 	sync := b.sync && !p.flushes
-	// moved tells write to wake the partition's consumers, for whom a delayed run has nothing yet.
 	switch {
 	case searches[0] != nil:
-		b.outcomes, b.moved = append(b.outcomes, b.part.AppendSearched(searches[0], rest[:1], sync, p.staged())), true
-	case n == 0:
+		b.outcomes = append(b.outcomes, b.part.AppendSearched(searches[0], rest[:1], sync, p.staged()))
+	case delayed(&rest[0].Run):
 		b.outcomes = append(b.outcomes, b.part.ScheduleOnce(&rest[0], sync))
+		return // readers get nothing until it is due
 	case p.staged():
-		b.outcomes, b.moved = b.part.StageOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes = b.part.StageOnce(p.nextAppend(rest, searches), sync, b.outcomes)
 	default:
-		b.outcomes, b.moved = b.part.AppendOnce(rest[:n], sync, b.outcomes), true
+		b.outcomes = b.part.AppendOnce(p.nextAppend(rest, searches), sync, b.outcomes)
 	}
+	b.wakeReaders = true
+}
+
+// nextAppend returns the first run and those after it that can go into the same append. It stops before a run that needs
+// a call of its own: one that is delayed, is redriven, or has a search for its message IDs in other partitions.
+func (p *pass) nextAppend(runs []storage.Entry, searches []*partition.IDSearch) []storage.Entry {
+	if redriven(&runs[0].Run) {
+		return runs[:1]
+	}
+	// The journal lets one flush cover the appends to many partitions, but takes only small ones.
+	keepSmall := len(p.conns) > 1 && len(p.batches) > 1
+	size := len(runs[0].Run.Bytes)
+	for n := 1; n < len(runs); n++ {
+		run := &runs[n].Run
+		size += len(run.Bytes)
+		needsOwnCall := delayed(run) || redriven(run) || searches[n] != nil
+		if needsOwnCall || keepSmall && size > maxMerged {
+			return runs[:n]
+		}
+	}
+	return runs
 }
 
 // delayed reports whether a run is scheduled instead of appended. Schedule refuses a run in which only some frames have
 // a delivery time.
 func delayed(r *protocol.Run) bool { return r.Flags&protocol.FlagDeliverAt != 0 }
 
-// redriven reports whether a run names a subscription. It is appended alone, because an unknown
-// subscription fails the whole append.
+// redriven reports whether a run has dead letters that return to one queue. It is appended alone, because an unknown
+// queue fails the whole append.
 func redriven(r *protocol.Run) bool { return r.Flags&protocol.FlagTicket != 0 }
 
 // write hands the staged runs to the kernel, and wakes the partition's consumers. Runs that wait for a flush need the
@@ -219,8 +230,9 @@ func (p *pass) write(b *runBatch) {
 	if p.replicated {
 		b.reviewOutcomes()
 	}
-	if b.moved {
-		b.part.PartLog().WakeTail(len(p.batches) == 1) // deliver on this goroutine only if that delays no other partition's acks
+	if b.wakeReaders {
+		deliverHere := len(p.batches) == 1 // or delivering on this goroutine would delay another partition's acks
+		b.part.PartLog().WakeTail(deliverHere)
 	}
 }
 
@@ -230,8 +242,8 @@ func (p *pass) unconfirmed() bool {
 	return slices.ContainsFunc(p.batches, func(b *runBatch) bool { return b.unconfirmed })
 }
 
-// appendLogs adds to logs the log of each batch that needs a flush, and returns the extended slice.
-func appendLogs(logs []*storage.Log, batches []*runBatch) []*storage.Log {
+// logsToFlush adds to logs the log of each batch that needs a flush, and returns the extended slice.
+func logsToFlush(logs []*storage.Log, batches []*runBatch) []*storage.Log {
 	for _, b := range batches {
 		if log := b.part.Log(); log != nil && b.sync {
 			logs = append(logs, log)

@@ -189,7 +189,7 @@ func (d *handle) queueSettleReplies(b *settleBatch, target uint64, failed *proto
 	defer o.mu.Unlock()
 	first, refused := 0, b.reply.Refused
 	for _, r := range b.requests {
-		a := ack{kind: ackSettle, sequence: r.correlation, target: target, refused: failed}
+		a := ack{kind: ackSettle, sequence: r.correlation, awaits: target, refused: failed}
 		n := 0
 		for n < len(refused) && int(refused[n].Item) < r.end {
 			n++

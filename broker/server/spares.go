@@ -77,7 +77,7 @@ func (s *spares) pass() *pass {
 
 func (s *spares) keepPass(p *pass) {
 	p.reset()
-	s.passes.keep(p, p.room)
+	s.passes.keep(p, p.capacity)
 }
 
 // settleBatch returns an empty batch of SETTLEs, reusing a spare one if there is any.
