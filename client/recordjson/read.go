@@ -2,17 +2,17 @@ package recordjson
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"iter"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf16"
+	"sync"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/client"
@@ -67,11 +67,11 @@ func ParseLine(line []byte, format string) (Object, error) {
 	if bytes.IndexByte(line, 0) >= 0 {
 		return nil, errors.New("a NUL byte; UTF-16 input needs a byte order mark")
 	}
-	if err := checkJSONObject(line); err != nil {
-		return nil, fmt.Errorf("%w; %s takes one JSON object per line, as consume -o json and jq -c print them", err, format)
-	}
 	object, err := parseJSONObject(line, maxFields)
 	if err != nil {
+		if syntax := explainSyntax(line); syntax != nil {
+			return nil, fmt.Errorf("%w; %s takes one JSON object per line, as consume -o json and jq -c print them", syntax, format)
+		}
 		return nil, err
 	}
 	if lacks := object.Get("incomplete"); lacks != nil {
@@ -136,7 +136,7 @@ func (o Object) Message() (m client.Message, err error) {
 
 // Key returns the key of a line that may be wrong in other ways, or nil if it has none that can be read.
 func Key(line []byte) []byte {
-	if len(line) == 0 || checkJSONObject(line) != nil {
+	if len(line) == 0 {
 		return nil
 	}
 	object, err := parseJSONObject(line, maxFields)
@@ -150,8 +150,8 @@ func Key(line []byte) []byte {
 	return key
 }
 
-// checkJSONObject explains why a line is not exactly one JSON object.
-func checkJSONObject(line []byte) error {
+// explainSyntax says why a line is not exactly one JSON object, or returns nil if it is.
+func explainSyntax(line []byte) error {
 	if line[0] != '{' {
 		return fmt.Errorf("not a JSON object: %.20q", line)
 	}
@@ -169,41 +169,50 @@ func checkJSONObject(line []byte) error {
 	return fmt.Errorf("invalid JSON: %w", err)
 }
 
-// Items yields the elements of a valid JSON array, or the alternating names and values of a valid object.
-// json.Decoder can do the same, but allocates for every token and limits the rate of an import.
+// Items yields the elements of a valid JSON array, or the alternating names and values of a valid object. They share
+// the memory of text.
 func Items(text []byte) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		depth, from := 0, 1
-		for i := 1; i < len(text); i++ {
-			switch c := text[i]; {
-			case c == '"':
-				i = closingQuote(text, i)
-			case c == '{' || c == '[':
-				depth++
-			case depth > 0 && (c == '}' || c == ']'):
-				depth--
-			case depth == 0 && (c == ',' || c == ':' || i == len(text)-1):
-				if part := bytes.TrimSpace(text[from:i]); len(part) > 0 && !yield(part) {
-					return
-				}
-				from = i + 1
-			}
-		}
-	}
+	return func(yield func([]byte) bool) { scan(text, yield) }
 }
 
-// closingQuote returns the index of the quote that ends the valid JSON string at text[opening].
-func closingQuote(text []byte, opening int) int {
-	for i := opening; ; {
-		i += 1 + bytes.IndexByte(text[i+1:], '"')
-		backslashes := 0
-		for text[i-1-backslashes] == '\\' {
-			backslashes++
+// scanner reads JSON from memory, without copying it.
+type scanner struct {
+	jsontext.Decoder
+	input bytes.Buffer
+}
+
+var scanners = sync.Pool{New: func() any { return new(scanner) }}
+
+// lenient leaves repeated names and unpaired surrogates to those who decode an item, because a message's value may be
+// any JSON, which is then stored as it is written.
+var lenient = jsonv2.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+
+// scan is Items for an array or object that may be invalid, and reports whether it is valid as far as it was read.
+func scan(text []byte, yield func([]byte) bool) (valid bool) {
+	s := scanners.Get().(*scanner)
+	s.input = *bytes.NewBuffer(text)
+	s.Reset(&s.input, lenient)
+	defer func() {
+		s.input = bytes.Buffer{} // or the pool would keep text in memory
+		s.Reset(&s.input)
+		scanners.Put(s)
+	}()
+
+	if _, err := s.ReadToken(); err != nil {
+		return false
+	}
+	for s.PeekKind() != '}' && s.PeekKind() != ']' {
+		item, err := s.ReadValue()
+		if err != nil {
+			return false
 		}
-		if backslashes%2 == 0 {
-			return i
+		end := int(s.InputOffset())
+		if !yield(text[end-len(item) : end]) {
+			return true
 		}
 	}
+	_, err := s.ReadToken()
+	return err == nil && len(bytes.TrimLeft(text[s.InputOffset():], " \t\r\n")) == 0
 }
 
 // Count returns the number of elements of a valid JSON array, or of members of a valid object; otherwise 0.
@@ -220,27 +229,34 @@ func Count(text []byte) (n int) {
 	return n
 }
 
-// parseJSONObject returns the first members of a valid JSON value, which must be an object. Names may repeat.
+// parseJSONObject returns the members of a JSON object, whose names may repeat. It reads no further than limit members.
 func parseJSONObject(text []byte, limit int) (Object, error) {
 	if text[0] != '{' {
 		return nil, errors.New("not a JSON object")
 	}
-	object, quoted := make(Object, 0, 4), []byte(nil)
-	for item := range Items(text) {
-		if quoted == nil {
-			quoted = item
-			continue
+	object := make(Object, 0, 4)
+	var quotedName []byte // nil while a name comes next
+	valid := scan(text, func(item []byte) bool {
+		if quotedName == nil {
+			quotedName = item
+			return true
 		}
-		name, err := Bytes(quoted)
+		object = append(object, jsonField{quotedName, item})
+		quotedName = nil
+		return len(object) < limit
+	})
+	if !valid {
+		return nil, errors.New("invalid JSON")
+	}
+	for i := range object {
+		name, err := Bytes(object[i].name)
 		if err != nil {
 			return nil, err
 		}
 		if len(name) > protocol.MaxHeaders {
 			return nil, fmt.Errorf("the name %.40q has %d bytes", name, len(name))
 		}
-		if object, quoted = append(object, jsonField{name, item}), nil; len(object) == limit {
-			break
-		}
+		object[i].name = name
 	}
 	return object, nil
 }
@@ -397,47 +413,23 @@ func Bytes(value json.RawMessage) ([]byte, error) {
 	case bytes.IndexByte(value, '\\') < 0:
 		return value[1 : len(value)-1], nil
 	}
-	if err := CheckSurrogates(value); err != nil {
-		return nil, err
+	text, err := jsontext.AppendUnquote(make([]byte, 0, len(value)), value) // json.Unmarshal would copy it thrice
+	if err != nil {
+		return nil, errSurrogate
 	}
-	return jsontext.AppendUnquote(make([]byte, 0, len(value)), []byte(value)) // json.Unmarshal would copy it thrice
+	return text, nil
 }
 
-// Unmarshal is json.Unmarshal for valid JSON, and refuses unpaired surrogates.
+// Unmarshal is json.Unmarshal for valid JSON, and refuses unpaired surrogates, which that would replace with U+FFFD.
 func Unmarshal(value json.RawMessage, into any) error {
-	if err := CheckSurrogates(value); err != nil {
-		return err
+	if !value.IsValid(jsontext.AllowDuplicateNames(true)) {
+		return errSurrogate
 	}
 	return json.Unmarshal(value, into)
 }
 
-// CheckSurrogates refuses the escape of an unpaired surrogate in JSON. encoding/json would replace it
-// with U+FFFD.
-func CheckSurrogates(text []byte) error {
-	escaped := func(i int) rune { // the code unit of the \uXXXX at i, or 0
-		if i+6 > len(text) || text[i] != '\\' || text[i+1] != 'u' {
-			return 0
-		}
-		unit, err := strconv.ParseUint(string(text[i+2:i+6]), 16, 16)
-		if err != nil {
-			return 0
-		}
-		return rune(unit)
-	}
-	for i := 0; i < len(text); i++ {
-		if text[i] != '\\' {
-			continue
-		}
-		if r := escaped(i); utf16.IsSurrogate(r) {
-			if utf16.DecodeRune(r, escaped(i+6)) == unicode.ReplacementChar {
-				return fmt.Errorf("%s is an unpaired surrogate, not a character; use base64 for binary data", text[i:i+6])
-			}
-			i += 6
-		}
-		i++ // the escaped character, which may be a backslash
-	}
-	return nil
-}
+// errSurrogate is the only reason for which package jsontext refuses UTF-8 that scan has accepted.
+var errSurrogate = errors.New(`an escape from \ud800 to \udfff is an unpaired surrogate, not a character; use base64 for binary data`)
 
 // ParseLane reads the name of a lane. Its error lists the names.
 func ParseLane(text string) (client.Lane, error) {
@@ -458,14 +450,11 @@ func ParseObject(text []byte, known []string) (Object, error) {
 	if !utf8.Valid(text) {
 		return nil, errors.New("not valid UTF-8")
 	}
-	if err := checkJSONObject(text); err != nil {
-		return nil, err
-	}
 	object, err := parseJSONObject(text, maxFields)
-	if err == nil {
-		err = object.checkNames(known, nil)
-	}
 	if err != nil {
+		return nil, cmp.Or(explainSyntax(text), err)
+	}
+	if err := object.checkNames(known, nil); err != nil {
 		return nil, err
 	}
 	return object, nil

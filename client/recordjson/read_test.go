@@ -15,6 +15,26 @@ func TestItemsEndStringsAtTheFirstUnescapedQuote(t *testing.T) {
 	require.Equal(t, []string{`""`, `"\\"`, `"\","`, `"\\\",\\\\"`, `["]\""]`}, items)
 }
 
+func TestALineIsExactlyOneObject(t *testing.T) {
+	for _, line := range []string{`{`, `{"value"}`, `{"value":1`, `{"value":1,}`, `{"value":1]`, `{"value":[1}`, `{1:1}`, `{"value":1}x`, `{"value":1}{}`} {
+		_, err := ParseLine([]byte(line), "a test")
+		require.ErrorContains(t, err, "takes one JSON object per line", line)
+		require.Nil(t, Key([]byte(`{"key":"k",`+line[1:])), line)
+	}
+	m, err := Parse([]byte(`{ "value" : {"a":"\ud800","a":2} , "key":"\ud83d\ude00" } `), "a test")
+	require.NoError(t, err)
+	require.Equal(t, `{"a":"\ud800","a":2}`, string(m.Value))
+	require.Equal(t, "😀", string(m.Key))
+}
+
+func TestUnpairedSurrogatesAreNotDecoded(t *testing.T) {
+	for _, text := range []string{`"\ud800"`, `"\udc00x"`, `"\ud800\u0041"`, `"\ud800\n"`} {
+		_, err := Bytes([]byte(text))
+		require.ErrorIs(t, err, errSurrogate, text)
+		require.ErrorIs(t, Unmarshal([]byte("["+text+"]"), new([]string)), errSurrogate, text)
+	}
+}
+
 func TestAStringWithEscapesIsCopiedOnce(t *testing.T) {
 	value := []byte(`"` + strings.Repeat("x", 1000) + `\n"`)
 	allocations := testing.AllocsPerRun(100, func() {

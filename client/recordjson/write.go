@@ -99,6 +99,8 @@ func plainWords(s []byte) (n int) {
 }
 
 // AppendString appends UTF-8 as a JSON string. Other bytes become U+FFFD.
+//
+// jsontext.AppendQuote takes four times as long for plain text, and does not escape U+2028 and U+2029.
 func AppendString(dst, s []byte) []byte {
 	return append(appendEscaped(append(dst, '"'), s), '"')
 }

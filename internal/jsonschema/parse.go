@@ -13,6 +13,7 @@ import (
 // A parser reads RFC 8259 JSON into a document. It also refuses what other
 // parsers disagree on, since a consumer might then see a value other than the
 // one validated: duplicate names, invalid UTF-8 and unpaired surrogates.
+// jsontext.Decoder refuses the same, but would make validation a fifth slower.
 type parser struct {
 	*document
 	pos       int

@@ -4,12 +4,11 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"encoding/xml"
+	"io"
 	"maps"
 	"slices"
-	"unicode/utf8"
-
-	"github.com/millrace-mq/millrace/client/recordjson"
 )
 
 // maxFields bounds the values of a request before it is decoded, because each takes many times the memory of its text.
@@ -45,27 +44,25 @@ func (body jsonRequest) decode(into any) error {
 }
 
 // check scans the body before it is decoded. It refuses more than maxFields values, and text that package json would
-// silently replace with U+FFFD: invalid UTF-8, and escapes of unpaired surrogates.
+// silently replace with U+FFFD: invalid UTF-8, and escapes of unpaired surrogates. It leaves other errors to the decoding.
 func (body jsonRequest) check() error {
-	if !utf8.Valid(body) {
-		return invalidMessageContents.errorf("The request body is not UTF-8.")
-	}
-	if err := recordjson.CheckSurrogates(body); err != nil {
-		return invalidMessageContents.errorf("The request body is invalid: %v.", err)
-	}
-	for i, fields, quoted := 0, 0, false; i < len(body); i++ {
-		switch c := body[i]; {
-		case c == '"':
-			quoted = !quoted
-		case c == '\\':
-			i++
-		case c == ',' && !quoted:
-			if fields++; fields == maxFields {
-				return tooManyFields()
-			}
+	d := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowDuplicateNames(true))
+	for values := 0; values <= maxFields; {
+		container, position := d.StackIndex(d.StackDepth())
+		isName := container == '{' && position%2 == 0
+		token, err := d.ReadToken()
+		switch {
+		case err == nil:
+		case err != io.EOF && json.Valid(body): // the two packages differ only in the text that they accept
+			return invalidMessageContents.errorf("The request body is invalid: %.200v.", err)
+		default:
+			return nil
+		}
+		if !isName && token.Kind() != ']' {
+			values++
 		}
 	}
-	return nil
+	return tooManyFields()
 }
 
 func tooManyFields() error {

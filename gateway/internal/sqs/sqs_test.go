@@ -123,6 +123,12 @@ func TestQueryProtocol(t *testing.T) {
 		require.Contains(t, e.post(path, "Action=PurgeQueue", "Origin", "http://localhost:1"), "<Code>AccessDenied<")
 		require.Contains(t, e.post(path, strings.Repeat("a", 8<<20+1), "Expect", "100-continue"), "<Code>InvalidParameterValue<")
 		require.Contains(t, e.post(path, `{"MessageBody":"\ud800"}`, "X-Amz-Target", "AmazonSQS.SendMessage"), "#InvalidMessageContents")
+		send := func(body string) string { return e.post(path, body, "X-Amz-Target", "AmazonSQS.SendMessage") }
+		require.Contains(t, send("{\"MessageBody\":\"\xff\"}"), "#InvalidMessageContents")
+		require.Contains(t, send(`{"MessageBody":"a",}`), "#InvalidParameterValue")
+		withValues := func(n int) string { return `{"MessageBody":"a","Unused":[0` + strings.Repeat(",0", n-3) + `]}` }
+		require.Contains(t, send(withValues(2001)), "more than 2000 values")
+		require.NotContains(t, send(withValues(2000)), "more than 2000 values")
 	})
 }
 
