@@ -24,6 +24,19 @@ var promisedPackages = []string{".", "./client", "./client/outbox", "./protocol"
 // onlyName has the packages of which one name is promised, because brokertest.Options exposes it.
 var onlyName = map[string]string{"broker": "Options", "broker/server": "Options"}
 
+// documentedNames has the packages that mostly serve the broker and the clients themselves. Of those, the types that the
+// other packages expose are promised, with their constants, variables and constructors. So are these names, which the
+// manual, the examples or the doc comments of the other packages show.
+var documentedNames = map[string][]string{
+	"protocol": {
+		"AllPartitions", "DeadLetterSuffix", "Error", "LagUnknownMillis", "LagUnreadable", "MaxDelay", "MaxGroupTopics",
+		"MaxID", "MaxReason", "MaxResult", "MaxSubscriptionPartitions", "NoDeadLetter", "NoFilter", "NoStop",
+		"QueueAscending", "QueueCounts", "RememberedBatches", "Setting",
+		"ValidTopic", // the released versions of the module client/tracing call it
+	},
+	"protocol/access": {"MaxRules"},
+}
+
 // brokersSide matches the packages that implement the broker. Options lead to their types, whose members are not promised.
 var brokersSide = regexp.MustCompile(`^(internal/)?(broker|cluster|format|node|storage)(/|$)`)
 
@@ -60,21 +73,30 @@ func LoadPackages(root string) ([]*types.Package, error) {
 
 func inModule(path string) bool { return path == Module || strings.HasPrefix(path, Module+"/") }
 
-// API lists the exported API of packages. A type is listed under the name that the release's listing has for it,
+// API lists the promised API of packages. A type is listed under the name that the release's listing has for it,
 // wherever it is declared now; release is nil when the release itself is listed.
 func API(packages []*types.Package, release Listing) Listing {
 	a := &api{facts: Listing{}, names: make(map[*types.TypeName]string), found: make(map[*types.TypeName]bool)}
 	a.nameTypes(packages, typeNames(release))
+	companions := make(map[*types.TypeName][]types.Object) // promised only if the API reaches the type
 	for _, p := range packages {
 		a.facts.add("package %s %s", shortPath(p), p.Name())
+		documented, inPart := documentedNames[shortPath(p)]
 		for _, o := range exported(p) {
-			a.object(o)
+			if !inPart || slices.Contains(documented, o.Name()) {
+				a.object(o)
+			} else if t := typeServedBy(o); t != nil {
+				companions[t] = append(companions[t], o)
+			}
 		}
 	}
 	for i := 0; i < len(a.reached); i++ { // describing a type may reach further ones
 		o := a.reached[i].Obj()
 		if a.names[o] != "" || !brokersSide.MatchString(shortPath(o.Pkg())) {
 			a.describe(a.reached[i])
+		}
+		for _, companion := range companions[o] {
+			a.object(companion)
 		}
 	}
 	return a.facts
@@ -99,7 +121,7 @@ func typeNames(l Listing) map[string]bool {
 	return names
 }
 
-// exported returns the promised names of a package.
+// exported returns the names of a package that may be promised.
 func exported(p *types.Package) (list []types.Object) {
 	if name, limited := onlyName[shortPath(p)]; limited {
 		return []types.Object{p.Scope().Lookup(name)}
@@ -110,6 +132,22 @@ func exported(p *types.Package) (list []types.Object) {
 		}
 	}
 	return list
+}
+
+// typeServedBy returns the defined type that a name is an alias, a constant, a variable or a constructor of, or nil. A
+// constructor is a function whose first result has the type.
+func typeServedBy(o types.Object) *types.TypeName {
+	t := o.Type()
+	if f, ok := o.(*types.Func); ok && f.Signature().Results().Len() > 0 {
+		t = f.Signature().Results().At(0).Type()
+	}
+	if p, ok := t.(*types.Pointer); ok {
+		t = p.Elem()
+	}
+	if named, ok := types.Unalias(t).(*types.Named); ok {
+		return named.Obj()
+	}
+	return nil
 }
 
 func shortPath(p *types.Package) string { return strings.TrimPrefix(p.Path(), Module+"/") }

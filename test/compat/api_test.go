@@ -96,6 +96,32 @@ func TestAPIOmitsTheMembersOfTheBrokersOwnTypes(t *testing.T) {
 	require.NotContains(t, api, "method (*~Broker)")
 }
 
+func TestAPIHasOnlyWhatApplicationsUseOfProtocol(t *testing.T) {
+	const source = `package protocol
+		type Position int
+		const Start Position = 0
+		func At(int) Position { return 0 }
+		type Setting struct{ From Position }
+		const MaxID = 1
+
+		type Opcode int
+		const OpHello Opcode = 1
+		func ParseOpcode(string) (Opcode, error) { return 0, nil }
+		const HeaderSize = 2`
+	files := token.NewFileSet()
+	file, err := parser.ParseFile(files, "p.go", source, 0)
+	require.NoError(t, err)
+	p, err := new(types.Config).Check(Module+"/protocol", files, []*ast.File{file}, nil)
+	require.NoError(t, err)
+
+	api := API([]*types.Package{p}, nil).String()
+	for _, kept := range []string{"const protocol.MaxID", "field protocol.Setting.From", "const protocol.Start", "func protocol.At"} {
+		require.Contains(t, api, kept)
+	}
+	require.NotContains(t, api, "Opcode")
+	require.NotContains(t, api, "HeaderSize")
+}
+
 func TestTypeThatGoHasMovedKeepsItsFormerName(t *testing.T) {
 	jsontext := types.NewPackage("encoding/json/jsontext", "jsontext")
 	value := types.NewNamed(types.NewTypeName(token.NoPos, jsontext, "Value", nil), types.NewSlice(types.Typ[types.Byte]), nil)
