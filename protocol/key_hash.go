@@ -3,6 +3,8 @@ package protocol
 import (
 	"encoding/binary"
 	"hash/crc32"
+
+	"github.com/cespare/xxhash/v2"
 )
 
 const (
@@ -60,4 +62,13 @@ func murmur2(key []byte) uint32 {
 	}
 	h = (h ^ h>>13) * multiplier
 	return (h ^ h>>15) & 0x7fffffff
+}
+
+// PartitionOf returns xxh64(key) mod partitions. That is the partition of a message that has an ID and no key, and of a
+// key on a topic with KeyHashXXH64. For the key of any topic, use [KeyHash.Partition].
+func PartitionOf(key []byte, partitions uint32) uint32 {
+	if partitions <= 1 {
+		return 0
+	}
+	return uint32(xxhash.Sum64(key) % uint64(partitions))
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -313,4 +314,16 @@ func (c *conn) hasRoom() bool {
 func (c *conn) congested() bool {
 	o := &c.out
 	return len(o.pending) > maxPending || o.unacked > maxUnacked || o.unacked > maxUnackedOverBudget && c.server.buffers.Over()
+}
+
+// growAndWriteLoop is writeLoop for a new goroutine. A write of crypto/tls outgrows the smallest stack once, and a
+// delivery twice.
+func (c *conn) growAndWriteLoop() {
+	switch {
+	case c.out.delivers:
+		concurrent.GrowStackTo8KiB()
+	case c.encrypted():
+		concurrent.GrowStackTo4KiB()
+	}
+	c.writeLoop()
 }

@@ -7,6 +7,19 @@ import (
 	"unicode/utf8"
 )
 
+// This file makes text from users safe to show, in a message or in a command to run.
+
+// Clip shortens a text to at most limit bytes, without splitting a character.
+func Clip(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	for limit > 0 && !utf8.RuneStart(text[limit]) {
+		limit--
+	}
+	return text[:limit]
+}
+
 // Printable escapes all that is not printable, including line breaks, so that a name stays on its line.
 func Printable(text string) string {
 	if strings.IndexFunc(text, func(r rune) bool { return !unicode.IsPrint(r) || r == utf8.RuneError }) < 0 {
@@ -26,4 +39,12 @@ func Printable(text string) string {
 		i += size
 	}
 	return b.String()
+}
+
+// ShellWord quotes a text if a POSIX shell would change it.
+func ShellWord(text string) string {
+	if !strings.ContainsAny(text, " \t\"'$`\\*?[]{}()<>|&;#~!") {
+		return text
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }

@@ -3,6 +3,9 @@ package netutil
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"net"
+	"syscall"
 	"time"
 )
 
@@ -52,4 +55,41 @@ func afterHello(config *tls.Config, wait func(*tls.ClientHelloInfo) error) *tls.
 		return config.GetConfigForClient(hello)
 	}
 	return queued
+}
+
+// socketOf looks through wrappers that have NetConn. It returns nil for a connection in memory.
+func socketOf(conn net.Conn) syscall.Conn {
+	switch conn := conn.(type) {
+	case syscall.Conn:
+		return conn
+	case interface{ NetConn() net.Conn }:
+		return socketOf(conn.NetConn())
+	}
+	return nil
+}
+
+// hungUp reports whether a socket is closed, or at the end of its input. It does not wait. The queue uses it to spend
+// no handshake on a client that has already given up.
+func hungUp(conn net.Conn) bool {
+	socket := socketOf(conn)
+	if socket == nil {
+		return false
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return true
+	}
+	ended := false
+	err = raw.Control(func(fd uintptr) { ended = inputEnded(fd) })
+	return ended || err != nil
+}
+
+// alertInternalError is how a server refuses a handshake for which it has no time. TLS has no alert for overload.
+const alertInternalError tls.AlertError = 80
+
+// IsHandshakeRefusal reports whether a client's TLS handshake has failed with the alert internal_error, which is how an
+// overloaded broker refuses one. The client should then back off instead of trying again at once.
+func IsHandshakeRefusal(err error) bool {
+	alert, ok := errors.AsType[*net.OpError](err)
+	return ok && alert.Op == "remote error" && alert.Err.Error() == alertInternalError.Error()
 }

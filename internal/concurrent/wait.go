@@ -5,6 +5,26 @@ import (
 	"time"
 )
 
+// This file waits for time to pass, and wakes goroutines that wait.
+
+// Sleep waits for d. It returns ctx's error if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Wake signals c without blocking. Signals that have not been received yet merge into one.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // Pace limits the average rate per second over a whole task, and catches up after delays.
 //
 // Ownership: one goroutine.
