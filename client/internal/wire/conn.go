@@ -69,7 +69,7 @@ type Conn struct {
 	overdue bool // the prober ended the connection while an answer was due
 
 	// owned by the goroutine that set writing
-	out outbox
+	out sendBuffer
 
 	// atomic: activity of readLoop and the writer, from which keepAlive detects silence
 	reads   atomic.Uint64

@@ -15,14 +15,14 @@ const (
 	// InlineSize is how many bytes an empty socket buffer is assumed to accept without blocking.
 	InlineSize = 32 << 10
 
-	writeSize  = 1 << 20 // bytes after which the outbox is flushed
+	writeSize  = 1 << 20 // bytes after which the send buffer is flushed
 	smallFrame = 2 << 10 // bytes; frames up to this size are copied together so that they share an iovec
 )
 
-// outbox collects the buffers of one write. Small frames are copied, and large ones are written in place.
+// sendBuffer collects the buffers of one write. Small frames are copied, and large ones are written in place.
 //
 // Ownership: the goroutine that set Conn.writing. Added bytes must stay unchanged until flush returns.
-type outbox struct {
+type sendBuffer struct {
 	nc      net.Conn
 	scratch []byte
 	tail    int // start of the scratch bytes that no buffer of vec covers yet
@@ -44,14 +44,14 @@ type outbox struct {
 }
 
 // init binds o to nc, and returns the initial buffer for Conn.ready.
-func (o *outbox) init(nc net.Conn) []Sender {
+func (o *sendBuffer) init(nc net.Conn) []Sender {
 	o.nc, o.scratch, o.ready = nc, o.first.scratch[:0], o.first.ready[0][:0]
 	return o.first.ready[1][:0]
 }
 
 // add appends b to the next write. A small b is copied into the scratch buffer, so that many small frames form one
 // buffer of the system call. A large b is written from where it is.
-func (o *outbox) add(b []byte) {
+func (o *sendBuffer) add(b []byte) {
 	o.size += len(b)
 	if len(b) <= smallFrame {
 		o.scratch = append(o.scratch, b...) // if scratch is reallocated, vec still refers to the old bytes
@@ -62,7 +62,7 @@ func (o *outbox) add(b []byte) {
 }
 
 // addRun appends a run with its PRODUCE header.
-func (o *outbox) addRun(r *Run) {
+func (o *sendBuffer) addRun(r *Run) {
 	o.lastRun++
 	var h protocol.Header
 	h.PutProduce(r.Level, r.Handle, o.lastRun, uint32(r.Size))
@@ -76,7 +76,7 @@ func (o *outbox) addRun(r *Run) {
 
 // closeScratch adds the small frames that were copied since the last call to the write, as one buffer. It is called
 // before a large frame is added and before writing, which keeps the frames in order.
-func (o *outbox) closeScratch() {
+func (o *sendBuffer) closeScratch() {
 	if len(o.scratch) > o.tail {
 		o.vec = o.first.vec.Append(o.vec, o.scratch[o.tail:])
 		o.tail = len(o.scratch)
@@ -84,7 +84,7 @@ func (o *outbox) closeScratch() {
 }
 
 // flush writes the added bytes.
-func (o *outbox) flush() error {
+func (o *sendBuffer) flush() error {
 	o.closeScratch()
 	if o.size == 0 {
 		return nil
@@ -104,7 +104,7 @@ func (c *Conn) Enqueue(s Sender) {
 	before := c.ready
 	c.ready = append(before, s)
 	if len(before) == cap(before) {
-		clear(before) // the old array may be part of the outbox, and would keep its sender alive
+		clear(before) // the old array may be part of the send buffer, and would keep its sender alive
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *Conn) Send(s Sender, now bool) {
 	}
 	defer c.wg.Done()
 	_, err := c.writeReady(InlineSize)
-	c.releaseOutbox(err)
+	c.releaseSendBuffer(err)
 }
 
 // canWriteInline reports whether the connection is idle, and s alone has something to write. The caller holds mu.
@@ -138,9 +138,9 @@ func (c *Conn) canWriteInline(s Sender) bool {
 	return alone && c.err == nil
 }
 
-// acquireOutbox takes ownership of the outbox. It returns false if an inline writer has it; that writer wakes
+// acquireSendBuffer takes ownership of the send buffer. It returns false if an inline writer has it; that writer wakes
 // writeLoop again if necessary.
-func (c *Conn) acquireOutbox() bool {
+func (c *Conn) acquireSendBuffer() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.writing {
@@ -150,9 +150,9 @@ func (c *Conn) acquireOutbox() bool {
 	return true
 }
 
-// releaseOutbox gives up the outbox. It fails the connection if err is not nil, and otherwise wakes writeLoop if more
-// was queued meanwhile.
-func (c *Conn) releaseOutbox(err error) {
+// releaseSendBuffer gives up the send buffer. It fails the connection if err is not nil, and otherwise wakes
+// writeLoop if more was queued meanwhile.
+func (c *Conn) releaseSendBuffer(err error) {
 	c.mu.Lock()
 	c.writing = false
 	more := len(c.ready)+len(c.control) > 0
@@ -174,14 +174,14 @@ func (c *Conn) writeLoop() {
 		case <-c.closed:
 			return
 		}
-		if !c.acquireOutbox() {
+		if !c.acquireSendBuffer() {
 			continue
 		}
 		more, err := true, error(nil)
 		for more && err == nil {
 			more, err = c.writeReady(writeSize)
 		}
-		c.releaseOutbox(err)
+		c.releaseSendBuffer(err)
 		if err != nil {
 			return
 		}
@@ -190,7 +190,7 @@ func (c *Conn) writeLoop() {
 
 // writeReady writes what is queued: first the control frames, then one request from each sender that has messages. Each
 // request has about limit bytes at most, so that the senders take turns. It returns false if nothing was queued. The
-// caller owns the outbox.
+// caller owns the send buffer.
 func (c *Conn) writeReady(limit int) (bool, error) {
 	o := &c.out
 	c.mu.Lock()
