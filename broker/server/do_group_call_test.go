@@ -68,8 +68,8 @@ func TestAssignmentInAHiddenTopicIsConcealed(t *testing.T) {
 			Joining: &kafkawire.Joining{Type: "consumer", Session: time.Minute, Rebalance: time.Minute, Protocols: []kafkawire.Protocol{{Name: "own"}}}}, protocol.OK)
 		testenv.Sleep(time.Second)
 		member.Generation = call(root, protocol.OpGroupCall, kafkawire.GroupCall{Verb: kafkawire.AwaitJoin, Caller: member}, protocol.OK).Generation
-		shares := map[uint64]kafkawire.Share{1: {Assignment: []byte("t"), Partitions: map[string][]int32{"t": {0}}}}
-		call(root, protocol.OpGroupCall, kafkawire.GroupCall{Verb: kafkawire.Sync, Caller: member, Shares: shares}, protocol.OK)
+		assignments := map[uint64]kafkawire.MemberAssignment{1: {Assignment: []byte("t"), Partitions: map[string][]int32{"t": {0}}}}
+		call(root, protocol.OpGroupCall, kafkawire.GroupCall{Verb: kafkawire.Sync, Caller: member, Assignments: assignments}, protocol.OK)
 		for p, shown := range map[*peer]int{root: 1, outsider: 0} {
 			require.Len(t, call(p, protocol.OpGroupInspect, kafkawire.GroupCall{Verb: kafkawire.Describe}, protocol.OK).Members[0].Assignment, shown)
 			h, payload := p.call(protocol.OpGroupList, 0, 0, "", &protocol.TopicList{})

@@ -51,9 +51,9 @@ type GroupCall struct {
 	More   bool   `json:"more,omitempty"`   // of Remove: another follows, and only the last waits until all are durable
 
 	Caller
-	Joining *Joining         `json:"joining,omitempty"`
-	Shares  map[uint64]Share `json:"shares,omitempty"` // of the leader's Sync, by member
-	Offsets []Offset         `json:"offsets,omitempty"`
+	Joining     *Joining                    `json:"joining,omitempty"`
+	Assignments map[uint64]MemberAssignment `json:"shares,omitempty"` // of the leader's Sync, by member
+	Offsets     []Offset                    `json:"offsets,omitempty"`
 
 	Transaction *Transaction  `json:"transaction,omitempty"` // of Hold
 	Sharing     *ShareRequest `json:"sharing,omitempty"`
@@ -73,9 +73,9 @@ func (q *GroupCall) SetUser(user string) {
 	if q.Joining != nil {
 		q.Joining.User = user
 	}
-	for id, share := range q.Shares {
-		share.User = user
-		q.Shares[id] = share
+	for id, assigned := range q.Assignments {
+		assigned.User = user
+		q.Assignments[id] = assigned
 	}
 }
 
@@ -106,8 +106,8 @@ type Protocol struct {
 	Metadata []byte `json:"metadata,omitempty"`
 }
 
-// Share is what the leader assigned to a member.
-type Share struct {
+// MemberAssignment is what the leader assigned to a member.
+type MemberAssignment struct {
 	User       string             `json:"-"` // for whom its memory counts; set by the broker
 	Assignment []byte             `json:"assignment,omitempty"`
 	Partitions map[string][]int32 `json:"partitions,omitempty"` // as far as the gateway can read Assignment; only displayed

@@ -67,9 +67,9 @@ type member struct {
 	instance     string
 	since, heard int64
 	joined       bool // in this round
-	share        kafkawire.Share
+	assigned     kafkawire.MemberAssignment
 
-	joiningBytes, shareBytes int
+	joiningBytes, assignedBytes int
 }
 
 // New returns a group with the members of a roster, which may be empty. They can commit under its generation, and the
@@ -208,7 +208,7 @@ func (g *Group) nextGeneration(now int64) {
 	g.protocol, g.topics = g.vote(), g.subscribed()
 	g.edits++
 	for _, m := range g.members {
-		m.joined, m.share, m.shareBytes = false, kafkawire.Share{}, 0
+		m.joined, m.assigned, m.assignedBytes = false, kafkawire.MemberAssignment{}, 0
 	}
 }
 

@@ -34,7 +34,7 @@ func stable(t *testing.T) (g *Group, leader, follower kafkawire.Caller) {
 	require.Equal(t, "a", g.AwaitJoin(second, leader).Protocol)
 	require.Equal(t, kafkawire.Rebalancing, g.BeginCommit(second, leader))
 	require.Equal(t, kafkawire.Pending, g.Sync(second, follower, nil).Outcome)
-	g.Sync(second, leader, map[uint64]kafkawire.Share{2: {Assignment: []byte("work")}})
+	g.Sync(second, leader, map[uint64]kafkawire.MemberAssignment{2: {Assignment: []byte("work")}})
 	return g, leader, follower
 }
 

@@ -142,7 +142,7 @@ func (g *Group) AwaitJoin(now int64, c kafkawire.Caller) kafkawire.GroupReply {
 
 // Sync handles a SyncGroup request. The leader's request carries the assignment of every member, and makes the group
 // stable. Each caller gets its own assignment, or Pending until the leader has sent it.
-func (g *Group) Sync(now int64, c kafkawire.Caller, shares map[uint64]kafkawire.Share) kafkawire.GroupReply {
+func (g *Group) Sync(now int64, c kafkawire.Caller, assignments map[uint64]kafkawire.MemberAssignment) kafkawire.GroupReply {
 	m, outcome := g.hear(now, c)
 	switch {
 	case outcome != kafkawire.OK:
@@ -154,19 +154,19 @@ func (g *Group) Sync(now int64, c kafkawire.Caller, shares map[uint64]kafkawire.
 	case g.state == kafkawire.Completing:
 		g.state = kafkawire.Stable
 		for _, other := range g.members {
-			other.share = shares[other.id]
+			other.assigned = assignments[other.id]
 			// Only the consumer protocol's assignments name partitions. The gateway cannot always tell the protocol, so it
 			// may have misread another format as partitions.
 			if g.kind != "consumer" {
-				other.share.Partitions = nil
+				other.assigned.Partitions = nil
 			}
-			other.shareBytes = len(other.share.Assignment) // an estimate of the assignment's memory
-			for topic, partitions := range other.share.Partitions {
-				other.shareBytes += entryBytes + len(topic) + 4*len(partitions)
+			other.assignedBytes = len(other.assigned.Assignment) // an estimate of the assignment's memory
+			for topic, partitions := range other.assigned.Partitions {
+				other.assignedBytes += entryBytes + len(topic) + 4*len(partitions)
 			}
 		}
 	}
-	return kafkawire.GroupReply{Type: g.kind, Protocol: g.protocol, Assignment: m.share.Assignment}
+	return kafkawire.GroupReply{Type: g.kind, Protocol: g.protocol, Assignment: m.assigned.Assignment}
 }
 
 // Heartbeat renews a member's session, and tells it of a rebalance.

@@ -33,7 +33,7 @@ func (g *Group) Usage() map[string]Usage {
 	}
 	for _, m := range g.members {
 		add(m.User, 1, m.joiningBytes)
-		add(m.share.User, 0, m.shareBytes)
+		add(m.assigned.User, 0, m.assignedBytes)
 	}
 	return byUser
 }
@@ -41,7 +41,7 @@ func (g *Group) Usage() map[string]Usage {
 // Readers counts the members that subscribe to a topic or, because they were restored, may do so.
 func (g *Group) Readers(topic string) (n int) {
 	for _, m := range g.members {
-		if m.Protocols == nil || slices.Contains(m.Topics, topic) || len(m.share.Partitions[topic]) > 0 {
+		if m.Protocols == nil || slices.Contains(m.Topics, topic) || len(m.assigned.Partitions[topic]) > 0 {
 			n++
 		}
 	}
@@ -62,8 +62,8 @@ func (g *Group) View() (list []MemberView) {
 	for _, m := range g.members {
 		metadata, _ := m.metadata(g.protocol)
 		list = append(list, MemberView{
-			Member:     kafkawire.Member{ID: m.id, Instance: m.instance, Client: m.Client, Host: m.Host, Topics: m.Topics, Metadata: metadata, Assignment: m.share.Assignment},
-			Partitions: m.share.Partitions, Since: m.since, Heard: m.heard, Session: m.Session, Awaited: g.state == kafkawire.Preparing && !m.joined})
+			Member:     kafkawire.Member{ID: m.id, Instance: m.instance, Client: m.Client, Host: m.Host, Topics: m.Topics, Metadata: metadata, Assignment: m.assigned.Assignment},
+			Partitions: m.assigned.Partitions, Since: m.since, Heard: m.heard, Session: m.Session, Awaited: g.state == kafkawire.Preparing && !m.joined})
 	}
 	return list
 }

@@ -82,11 +82,11 @@ func (s *Groups) execute(ctx context.Context, name string, q *kafkawire.GroupCal
 	case kafkawire.MayJoin:
 		return decide(func(g *coordinator, _ int64) kafkawire.Outcome { return g.nativesYield(q.Caller) })
 	case kafkawire.Sync:
-		// Shares are the assignments from the group's leader, which count against the user's memory.
-		if len(q.Shares) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {
+		// The assignments from the group's leader count against the user's memory.
+		if len(q.Assignments) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {
 			return kafkawire.GroupReply{Outcome: kafkawire.Full}, nil
 		}
-		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply { return g.classic.Sync(now, q.Caller, q.Shares) })
+		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply { return g.classic.Sync(now, q.Caller, q.Assignments) })
 	case kafkawire.Heartbeat:
 		return decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.classic.Heartbeat(now, q.Caller) })
 	case kafkawire.Remove:

@@ -23,7 +23,7 @@ func TestMemoryOfAllClassicGroupsIsBounded(t *testing.T) {
 		w := &world{b, New(b, nil)}
 		defer func() { require.NoError(t, w.close()) }()
 		ask := func(verb kafkawire.Verb, group string) kafkawire.Outcome {
-			r, err := w.execute(t.Context(), group, &kafkawire.GroupCall{Verb: verb, Caller: kafkawire.Caller{Member: 1}, Shares: map[uint64]kafkawire.Share{1: {}},
+			r, err := w.execute(t.Context(), group, &kafkawire.GroupCall{Verb: verb, Caller: kafkawire.Caller{Member: 1}, Assignments: map[uint64]kafkawire.MemberAssignment{1: {}},
 				Joining: &kafkawire.Joining{Session: time.Minute, Protocols: []kafkawire.Protocol{{Name: "own"}}}}, nil)
 			require.NoError(t, err)
 			return r.Outcome

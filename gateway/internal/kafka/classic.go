@@ -89,13 +89,13 @@ func (c *conn) syncClassic(ctx context.Context, q *kmsg.SyncGroupRequest, r *kms
 	if err != nil {
 		return err
 	}
-	request := kafkawire.GroupCall{Verb: kafkawire.Sync, Caller: caller, Shares: map[uint64]kafkawire.Share{}}
+	request := kafkawire.GroupCall{Verb: kafkawire.Sync, Caller: caller, Assignments: map[uint64]kafkawire.MemberAssignment{}}
 	for _, a := range q.GroupAssignment {
 		id, err := parseMemberID(a.MemberID)
 		if err != nil { // Kafka also ignores an assignment for an unknown member
 			continue
 		}
-		if request.Shares[uint64(id)], err = c.shareOf(ctx, a.MemberAssignment); err != nil {
+		if request.Assignments[uint64(id)], err = c.assignmentOf(ctx, a.MemberAssignment); err != nil {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (c *conn) syncClassic(ctx context.Context, q *kmsg.SyncGroupRequest, r *kms
 		if synced, err = c.callGroup(c.waits, q.Group, request); err != nil {
 			return err
 		}
-		request.Shares = nil // only a follower waits
+		request.Assignments = nil // only a follower waits
 	}
 	if *cmp.Or(q.ProtocolType, &synced.Type) != synced.Type || *cmp.Or(q.Protocol, &synced.Protocol) != synced.Protocol {
 		return kerr.InconsistentGroupProtocol
@@ -113,23 +113,23 @@ func (c *conn) syncClassic(ctx context.Context, q *kmsg.SyncGroupRequest, r *kms
 	return nil
 }
 
-// shareOf wraps the assignment that a group's leader has computed for one member. The broker treats the bytes as
+// assignmentOf wraps the assignment that a group's leader has computed for one member. The broker treats the bytes as
 // opaque, so they are also decoded here into a list of partitions, which lets operators see who owns what. Bytes that
 // are not a consumer's assignment are passed on without that list.
-func (c *conn) shareOf(ctx context.Context, assignment []byte) (kafkawire.Share, error) {
-	share := kafkawire.Share{Assignment: assignment, Partitions: map[string][]int32{}}
+func (c *conn) assignmentOf(ctx context.Context, assignment []byte) (kafkawire.MemberAssignment, error) {
+	assigned := kafkawire.MemberAssignment{Assignment: assignment, Partitions: map[string][]int32{}}
 	if err := c.request.reserve(ctx, decodeGrowth*len(assignment)); err != nil {
-		return share, err
+		return assigned, err
 	}
 	defer c.request.unreserve(decodeGrowth * len(assignment))
 	var decoded kmsg.ConsumerMemberAssignment
 	if decoded.ReadFrom(assignment) != nil {
-		return share, nil
+		return assigned, nil
 	}
 	for _, t := range decoded.Topics {
 		if checkTopic(t.Topic) == nil && len(t.Partitions) > 0 && len(t.Partitions) <= protocol.MaxPartitions {
-			share.Partitions[t.Topic] = t.Partitions
+			assigned.Partitions[t.Topic] = t.Partitions
 		}
 	}
-	return share, nil
+	return assigned, nil
 }
