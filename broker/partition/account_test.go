@@ -37,7 +37,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 	}
 	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
 		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors mergedsegments transactions transactionrepeats relayerrors
-		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes
+		outputsdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators filterreadmessages filterreadbytes
 		keysatrate`)
 
 	var names []string
