@@ -83,7 +83,7 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 	if r.since.From > 0 {
 		from = protocol.At(r.since.From)
 	}
-	opts = append(opts, client.From(from), client.CreditBytes(readCredit))
+	opts = append(opts, client.From(from), client.CreditBytes(readCredit), client.ReuseBuffers())
 	left := r.ends
 	for rec, err := range c.Read(ctx, r.topic, opts...) {
 		if err != nil {

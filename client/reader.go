@@ -20,8 +20,7 @@ import (
 // are followed at once, and new partitions are picked up within 15 s and read from their start. CreditBytes
 // limits how much is read ahead.
 //
-// A *Record is valid until the loop has read another 1,000 records or 1 MiB, whichever comes first. The end
-// of the loop invalidates none. Use Record.Clone to collect more than that.
+// Records stay valid, so the loop may keep them or pass them to other goroutines; see also ReuseBuffers.
 //
 // Messages that are meant for one queue are skipped; see IncludeQueueOnly.
 //
@@ -38,7 +37,16 @@ func (c *Client) Read(ctx context.Context, topic string, opts ...ReadOption) ite
 	if err != nil {
 		return func(yield func(*Record, error) bool) { yield(nil, err) }
 	}
-	return reader.Records(ctx, c.peer, cfg, func(r *Record) *wire.Record { return (*wire.Record)(r) })
+	return reader.Records(ctx, c.peer, cfg, func(r *wire.Record) *Record { return (*Record)(r) })
+}
+
+// ReuseBuffers makes a read faster for a loop that keeps nothing. Each *Record and its bytes are then valid only until
+// the next iteration, which overwrites them. Use Record.Clone to keep one.
+func ReuseBuffers() ReadOption {
+	return func(c *reader.Config) error {
+		c.Reuse = true
+		return nil
+	}
 }
 
 // IncludeDeleted also reads the topic's archive of what retention and compaction removed, each range in

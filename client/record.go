@@ -10,8 +10,8 @@ import (
 
 // Record is a message that was read from a topic.
 //
-// A record of a group, with its bytes, is valid until the handler returns or the loop asks for the next batch.
-// One from Read is valid until the loop has read another 1,000 records or 1 MiB. Clone keeps it longer.
+// It stays valid, unless it was read with ReuseBuffers. Small records share buffers, so keeping one also keeps its
+// neighbors in memory. To keep a few out of many for a long time, use Clone.
 type Record struct {
 	Topic     string
 	Partition uint32

@@ -200,7 +200,7 @@ func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
 		}
 		return nil
 	}
-	for rec, err := range t.c.Read(ctx, t.topic, watch) {
+	for rec, err := range t.c.Read(ctx, t.topic, watch, ReuseBuffers()) {
 		if err != nil {
 			return caughtUp, err
 		}

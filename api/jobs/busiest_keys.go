@@ -277,7 +277,7 @@ func (k *keyCounter) read(ctx context.Context, cl *client.Client, topic string, 
 	}
 	records := cl.Read(ctx, topic, client.OfPartition(r.partition),
 		client.From(protocol.At(r.from)), client.Until(protocol.At(r.to)),
-		client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead))
+		client.SkipCorrupt(), client.IncludeQueueOnly(), client.CreditBytes(readAhead), client.ReuseBuffers())
 	for record, err := range records {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue

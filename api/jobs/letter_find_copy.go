@@ -40,7 +40,7 @@ func findCopy(ctx context.Context, cl *client.Client, view *manage.Availability,
 	for _, margin := range []time.Duration{time.Second, clockSkew} {
 		from, until := client.From(protocol.Since(at.Add(-margin))), client.Until(protocol.End)
 		for _, n := range partitions {
-			for r, err := range cl.Read(ctx, fate.movedTo, client.OfPartition(n), from, until, client.IncludeQueueOnly()) {
+			for r, err := range cl.Read(ctx, fate.movedTo, client.OfPartition(n), from, until, client.IncludeQueueOnly(), client.ReuseBuffers()) {
 				if err != nil {
 					return ""
 				}

@@ -153,7 +153,7 @@ func (w *window) overflows() bool {
 // readStamps reads the messages of [from, to), and stops at the one with which the window overflows.
 func (p NewestPage) readStamps(ctx context.Context, partition uint32, from, to uint64) (w window, err error) {
 	for r, err := range p.Client.Read(ctx, p.Topic, client.OfPartition(partition), client.From(protocol.At(from)),
-		client.Until(protocol.At(to)), client.SkipCorrupt(), client.CreditBytes(readAhead)) {
+		client.Until(protocol.At(to)), client.SkipCorrupt(), client.CreditBytes(readAhead), client.ReuseBuffers()) {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged { // the other messages can still be listed
 			continue
 		}

@@ -133,7 +133,7 @@ func (m native) count(ctx context.Context, topic string) (n int, err error) {
 
 func (m native) read(ctx context.Context, topic string, n int, see func([]byte)) error {
 	return m.with(ctx, func(c *client.Client) error {
-		for r, err := range c.Read(ctx, topic, client.MaxRecords(uint64(n))) {
+		for r, err := range c.Read(ctx, topic, client.MaxRecords(uint64(n)), client.ReuseBuffers()) {
 			if err != nil {
 				return err
 			}

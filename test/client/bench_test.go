@@ -114,13 +114,16 @@ func stream(t testing.TB, c *client.Client, frames int) {
 	require.NoError(t, p.Close(within(t)))
 }
 
-func BenchmarkRead(b *testing.B) {
+func BenchmarkRead(b *testing.B)               { benchmarkRead(b) }
+func BenchmarkReadReusingBuffers(b *testing.B) { benchmarkRead(b, client.ReuseBuffers()) }
+
+func benchmarkRead(b *testing.B, opts ...client.ReadOption) {
 	c := sink(b, 1)
 	stream(b, c, 20_000)
 	b.ReportAllocs()
 	b.ResetTimer()
 	for n := 0; n < b.N; {
-		for rec, err := range c.Read(within(b), "t", client.Until(protocol.End), client.MaxRecords(uint64(b.N-n))) {
+		for rec, err := range c.Read(within(b), "t", append(opts, client.Until(protocol.End), client.MaxRecords(uint64(b.N-n)))...) {
 			if err != nil || len(rec.Value) != 100 {
 				b.Fatal(err)
 			}

@@ -21,7 +21,7 @@ import (
 var recordReaders = map[string]func(*testing.T, *client.Client) iter.Seq[*client.Record]{
 	"read": func(t *testing.T, c *client.Client) iter.Seq[*client.Record] {
 		return func(yield func(*client.Record) bool) {
-			for r, err := range c.Read(within(t), "t", client.CreditBytes(1<<20)) {
+			for r, err := range c.Read(within(t), "t", client.CreditBytes(1<<20), client.ReuseBuffers()) {
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -108,10 +108,10 @@ func publishNumbered(t *testing.T, c *client.Client, topic []client.TopicOption,
 }
 
 func TestCollectedRecordsStayValid(t *testing.T) {
-	for _, shape := range []struct{ records, perFrame, size, recent int }{
-		{records: 5000, perFrame: 3, size: 100, recent: 1000},
-		{records: 5000, perFrame: 500, size: 100, recent: 1000},
-		{records: 600, perFrame: 7, size: 10_000, recent: 100},
+	for _, shape := range []struct{ records, perFrame, size int }{
+		{records: 5000, perFrame: 3, size: 100},
+		{records: 5000, perFrame: 500, size: 100},
+		{records: 600, perFrame: 7, size: 10_000},
 	} {
 		forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
 			testenv.Run(t, func(t *testing.T) {
@@ -141,32 +141,9 @@ func TestCollectedRecordsStayValid(t *testing.T) {
 				for r, err := range c.Read(within(t), "t", client.Until(protocol.End), client.CreditBytes(64<<10)) {
 					require.NoError(t, err)
 					all = append(all, r)
-					oldest := max(0, len(all)-shape.recent)
-					requireValid(oldest, oldest+1)
 				}
-				requireValid(shape.records-shape.recent, shape.records)
+				requireValid(0, shape.records)
 			})
-		})
-	}
-}
-
-func TestReadKeepsNoOldLargeRecordsInMemory(t *testing.T) {
-	for _, topic := range [][]client.TopicOption{nil, {client.TopicCompression(protocol.CompressionLZ4)}} {
-		testenv.Run(t, func(t *testing.T) {
-			const records, size = 24, 900_000
-			c := testenv.Start(t).Client()
-			publishNumbered(t, c, topic, records, 1, size)
-			var all []*client.Record
-			for r, err := range c.Read(within(t), "t", client.Until(protocol.End), client.CreditBytes(1<<20)) {
-				require.NoError(t, err)
-				all = append(all, r)
-			}
-			for _, r := range all[:records/2] {
-				require.True(t, r.Value == nil, "record %d still refers to its buffer", r.Offset)
-			}
-			for _, r := range all[records-2:] {
-				require.True(t, bytes.Equal(numberedValue(r.Offset, size), r.Value), "record %d is recent", r.Offset)
-			}
 		})
 	}
 }

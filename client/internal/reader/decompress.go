@@ -11,15 +11,11 @@ import (
 // decompressAhead bounds the frames that are decompressed together, in bytes. A larger frame is decompressed alone.
 const decompressAhead = 2 << 20
 
-// minBuffer lets small frames share a buffer, in bytes.
-const minBuffer = 32 << 10
-
 // decompressor decompresses consecutive frames on several cores, before the reader asks for them.
 type decompressor struct {
 	frames []decompressed
 	taken  int
-	buffer []byte // the frames that were taken; the others follow in its spare capacity
-	recent recentBuffers[[]byte]
+	buffer []byte // holds the frames
 	poison invariants.Poison
 }
 
@@ -28,25 +24,23 @@ type decompressed struct {
 	stored protocol.Frame // nil once it is decompressed
 	check  uint64         // of the stored frame
 	plain  []byte
-	end    int // in the buffer
 	err    error
 }
 
-// take returns the decompressed form of the verified frame f, which following succeeds. The result is valid while its
-// records are recent. read is the number of records so far.
-func (d *decompressor) take(f protocol.Frame, following []byte, read uint64) (protocol.Frame, error) {
+// take returns the decompressed form of the verified frame f, which following succeeds. The result is valid until the
+// next call.
+func (d *decompressor) take(f protocol.Frame, following []byte) (protocol.Frame, error) {
 	if d.taken == len(d.frames) || d.frames[d.taken].check != f.Check() { // the reader may have skipped or reconnected
-		d.fill(f, following, read)
+		d.fill(f, following)
 	}
 	next := &d.frames[d.taken]
 	d.taken++
-	d.buffer = d.buffer[:next.end]
 	return next.plain, next.err
 }
 
 // fill decompresses f, together with the intact compressed frames at the start of following, up to decompressAhead
 // bytes. The frames are independent, so several cores share the work, and take then hands out the results one by one.
-func (d *decompressor) fill(f protocol.Frame, following []byte, read uint64) {
+func (d *decompressor) fill(f protocol.Frame, following []byte) {
 	d.frames, d.taken = d.frames[:0], 0
 	size := 0
 	for size == 0 || f.Compressed() && size+f.DecompressedSize() <= decompressAhead {
@@ -61,35 +55,16 @@ func (d *decompressor) fill(f protocol.Frame, following []byte, read uint64) {
 		}
 		f, following = following[:n], following[n:]
 	}
-	if size > cap(d.buffer)-len(d.buffer) {
-		d.replaceBuffer(size, read)
-	}
-	end := len(d.buffer)
+	d.poison.Release(d.buffer)
+	d.buffer = slices.Grow(d.buffer[:0], size)[:size]
+	end := 0
 	for i := range d.frames {
 		n := d.frames[i].stored.DecompressedSize()
 		d.frames[i].plain = d.buffer[end : end : end+n]
 		end += n
-		d.frames[i].end = end
 	}
 	wire.InParallel(d.frames, size, func(f *decompressed) {
 		f.plain, f.err = protocol.AppendDecompressed(f.plain, f.stored)
 		f.stored = nil
 	})
-}
-
-// replaceBuffer continues in a buffer with room for size bytes. It reuses one that has no recent records, if possible.
-func (d *decompressor) replaceBuffer(size int, read uint64) {
-	d.recent.add(d.buffer, len(d.buffer), read)
-	var largest []byte
-	for {
-		unused, ok := d.recent.takeUnused(read)
-		if !ok {
-			break
-		}
-		d.poison.Release(unused)
-		if cap(unused) > cap(largest) {
-			largest = unused
-		}
-	}
-	d.buffer = slices.Grow(largest[:0], max(size, minBuffer))
 }

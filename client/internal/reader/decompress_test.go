@@ -20,7 +20,7 @@ func TestDecompressorReturnsTheRequestedFrame(t *testing.T) {
 	}
 	var d decompressor
 	take := func(i int, following []byte, together int) {
-		got, err := d.take(stored[i], following, 0)
+		got, err := d.take(stored[i], following)
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(plain[i], got), "frame %d", i)
 		require.Len(t, d.frames, together)

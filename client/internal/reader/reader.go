@@ -33,6 +33,7 @@ type Config struct {
 	SkipCorrupt bool   // continue after damaged records
 	History     bool   // include the archive
 	QueueOnly   bool   // include the messages that are meant for one queue
+	Reuse       bool   // a record is valid only until the next iteration
 	Follower    bool   // read from the replicas on the connected node
 
 	// CaughtUp is called when all partitions have been read to the end that they had at the start. It excludes Bounded.
@@ -46,22 +47,45 @@ type Config struct {
 	Accept func(protocol.TopicSettings) error
 }
 
-// Records iterates over records; see client.Client.Read. It yields values of type R, and decodes into the
-// wire.Record that view returns for each, so that the application's type costs nothing per record.
-func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func(*R) *wire.Record) iter.Seq2[*R, error] {
+// output turns each decoded record into what the application gets.
+type output[R any] struct {
+	rec    wire.Record // refers to the reader's buffers
+	as     func(*wire.Record) *R
+	reused *R // rec as the application's type; nil unless Config.Reuse is set
+	copier wire.Copier
+}
+
+func newOutput[R any](cfg *Config, as func(*wire.Record) *R) *output[R] {
+	out := &output[R]{rec: wire.Record{Topic: cfg.Topic}, as: as}
+	if cfg.Reuse {
+		out.reused = as(&out.rec)
+	}
+	return out
+}
+
+// record returns the record that was decoded last.
+func (o *output[R]) record() *R {
+	if o.reused != nil {
+		return o.reused
+	}
+	return o.as(o.copier.Copy(&o.rec))
+}
+
+// Records iterates over records; see client.Client.Read. as converts a record to the application's type, which saves a
+// second iterator around this one.
+func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, as func(*wire.Record) *R) iter.Seq2[*R, error] {
 	return func(yield func(*R, error) bool) {
 		r := newReader(ctx, peer, cfg)
 		defer r.disconnect()
-		places := &ring[R]{topic: cfg.Topic, view: view}
+		out := newOutput(cfg, as)
 		for {
 			p, f, err := r.next()
-			places.clearBefore(max(r.recent.expired, r.decompressor.recent.expired), r.read)
 			// After the frame that next has returned, take the fast path for any simple frames that follow it.
 			if err == nil {
-				err = yieldRecords(r, p, f, places, yield)
+				err = yieldRecords(r, p, f, out, yield)
 			}
 			if err == nil {
-				err = yieldSimple(r, p, places, yield)
+				err = yieldSimple(r, p, out, yield)
 			}
 			switch {
 			case err == nil:
@@ -77,18 +101,13 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func
 // yieldRecords yields the records of f that lie between p.next and p.stop.
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
-func yieldRecords[R any](r *reader, p *part, f protocol.Frame, places *ring[R], yield func(*R, error) bool) error {
+func yieldRecords[R any](r *reader, p *part, f protocol.Frame, out *output[R], yield func(*R, error) bool) error {
 	lane := wire.LaneIn(f)
 	_, end := f.Span()
 	from, stop := p.next, p.stop
 	p.next = min(end, stop)
-	it := protocol.Records(f)
-	for {
-		next := places.at(r.read)
-		rec := next.rec
-		if !it.NextInto(&rec.Record) {
-			break
-		}
+	it, rec := protocol.Records(f), &out.rec
+	for it.NextInto(&rec.Record) {
 		if rec.Offset+uint64(rec.Span) <= from {
 			continue
 		}
@@ -96,7 +115,7 @@ func yieldRecords[R any](r *reader, p *part, f protocol.Frame, places *ring[R], 
 			break
 		}
 		rec.Partition, rec.Lane = p.number, lane
-		if !yield(next.out, nil) {
+		if !yield(out.record(), nil) {
 			return io.EOF
 		}
 		if r.read++; r.read == r.cfg.MaxRecords {
@@ -202,7 +221,6 @@ type reader struct {
 	pos     int          // bytes consumed of the current piece
 	lastSub uint32
 
-	recent       recentBuffers[wire.Piece]
 	decompressor decompressor
 }
 
@@ -345,7 +363,7 @@ func (p *part) remember(f protocol.Frame) {
 	p.lastTime = f.Header().Timestamp()
 }
 
-// decode returns the decompressed form of a frame that has a codec, which is valid while it is recent. following
+// decode returns the decompressed form of a frame that has a codec, which is valid until the next frame. following
 // is the data after the frame, which may be decompressed ahead in parallel. A codec of the application's own is passed
 // through by Frames, and is an error for Read. A frame that fails to decompress is reported as damage and skipped.
 func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.Frame, error) {
@@ -357,7 +375,7 @@ func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.F
 		}
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s/%d: frame at offset %d is compressed with codec %d", r.cfg.Topic, p.number, base, wire.CodecOf(f))}
 	}
-	plain, err := r.decompressor.take(f, following, r.read)
+	plain, err := r.decompressor.take(f, following)
 	if err != nil {
 		return nil, r.lose(p, min(end, p.stop), err)
 	}
@@ -398,7 +416,7 @@ func (r *reader) handleEnd(p *part, err error) error {
 	return fmt.Errorf("client: read %s/%d: %w", r.cfg.Topic, p.number, err)
 }
 
-// finish moves on from a piece of data that has been read, and frees those without recent records. The broker sends
+// finish moves on from a piece of data that has been read, and frees it. The broker sends
 // only as many bytes as it has credit for, so the bytes are credited back, in one frame for each half of the partition's
 // window. p is nil if the piece's subscription has ended.
 func (r *reader) finish(pc *wire.Piece, p *part) {
@@ -412,27 +430,9 @@ func (r *reader) finish(pc *wire.Piece, p *part) {
 			p.owed = 0
 		}
 	}
-	if r.pos == 0 { // no record refers to it
-		r.inbox.Done(pc)
-	} else {
-		r.keepRecent(pc)
-	}
+	r.inbox.Done(pc)
 	r.at++
 	r.pos = 0
-}
-
-// keepRecent takes the current piece from the inbox, and frees the earlier ones that have no recent records.
-func (r *reader) keepRecent(pc *wire.Piece) {
-	r.inbox.Hand(pc)
-	r.recent.add(*pc, r.pos, r.read)
-	*pc = wire.Piece{}
-	for {
-		unused, ok := r.recent.takeUnused(r.read)
-		if !ok {
-			return
-		}
-		unused.Drop()
-	}
 }
 
 // giveCredit lets the broker send n more bytes of a partition.

@@ -23,7 +23,7 @@ const (
 // yieldSimple yields the records of the simple frames that come next in the current piece.
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached.
-func yieldSimple[R any](r *reader, p *part, places *ring[R], yield func(*R, error) bool) error {
+func yieldSimple[R any](r *reader, p *part, out *output[R], yield func(*R, error) bool) error {
 	for pc := &r.pieces[r.at]; ; {
 		f := p.simpleFrame(pc.Data[r.pos:], pc.Verified(r.pos))
 		if f == nil {
@@ -34,8 +34,7 @@ func yieldSimple[R any](r *reader, p *part, places *ring[R], yield func(*R, erro
 		p.next, p.lastEnd, p.lastTime = end, end, f.Header().Timestamp()
 		for b := []byte(f[simpleStart:]); offset < end; offset++ {
 			keyEnd, headersEnd, valueEnd := fieldEnds(b)
-			next := places.at(r.read)
-			rec := next.rec
+			rec := &out.rec
 			rec.Partition, rec.Lane = p.number, wire.Normal
 			rec.Offset, rec.Timestamp, rec.Span = offset, p.lastTime, 1
 			rec.Key, rec.Headers, rec.Value = nil, nil, b[headersEnd:valueEnd:valueEnd]
@@ -46,7 +45,7 @@ func yieldSimple[R any](r *reader, p *part, places *ring[R], yield func(*R, erro
 				rec.Headers = b[keyEnd:headersEnd:headersEnd]
 			}
 			b = b[valueEnd:]
-			if !yield(next.out, nil) {
+			if !yield(out.record(), nil) {
 				return io.EOF
 			}
 			if r.read++; r.read == r.cfg.MaxRecords {

@@ -27,10 +27,10 @@ func TestSimpleFramesReadLikeOthers(t *testing.T) {
 			return true
 		}
 		fast, general := &part{stop: stop}, &part{stop: stop}
-		places := &ring[wire.Record]{view: func(r *wire.Record) *wire.Record { return r }}
-		places.at(0).rec.Lane = wire.High
+		out := newOutput(&Config{Reuse: true}, func(r *wire.Record) *wire.Record { return r })
+		out.rec.Lane = wire.High
 		r := &reader{cfg: &Config{MaxRecords: limit}, pieces: []wire.Piece{{Data: data}}}
-		result := yieldSimple(r, fast, places, collect)
+		result := yieldSimple(r, fast, out, collect)
 		if r.pos == 0 {
 			return false
 		}
@@ -40,7 +40,7 @@ func TestSimpleFramesReadLikeOthers(t *testing.T) {
 		_, f, err := r.next()
 		require.NoError(t, err)
 		require.NotNil(t, f)
-		require.Equal(t, result, yieldRecords(r, general, f, places, collect))
+		require.Equal(t, result, yieldRecords(r, general, f, out, collect))
 		require.Equal(t, want, got)
 		require.Equal(t, general, fast)
 		return true

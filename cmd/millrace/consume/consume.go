@@ -330,7 +330,7 @@ func (r *consumption) read(parent context.Context, cl *client.Client, state *par
 	defer stop()
 	timeout := silence.timeout
 	var readErr error
-	for rec, err := range cl.Read(ctx, r.c.Args[0], opts...) {
+	for rec, err := range cl.Read(ctx, r.c.Args[0], append(opts, client.ReuseBuffers())...) {
 		// Pause the idle timer while printing, because the reader of the output may be slow.
 		silence.stop()
 		if err == nil {

@@ -128,7 +128,7 @@ func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into s
 	compacted, keys := compacts(info.Settings), 0
 	hasOthers := false
 	readTo := make(map[uint32]uint64) // by partition of the destination
-	for r, err := range cl.Read(ctx, into, client.Until(protocol.End), client.SkipCorrupt()) {
+	for r, err := range cl.Read(ctx, into, client.Until(protocol.End), client.SkipCorrupt(), client.ReuseBuffers()) {
 		if _, damaged := errors.AsType[*client.CorruptError](err); damaged {
 			continue // the messages in that range are copied again
 		}
