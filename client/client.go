@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/group"
 	"github.com/millrace-mq/millrace/client/internal/producer"
+	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/client/jobtrack"
 	"github.com/millrace-mq/millrace/internal/netutil"
@@ -23,7 +24,7 @@ import (
 // which is re-established in the background. Each running consumer has its own. In a cluster, Routing
 // adds connections to the leaders of the partitions in use.
 //
-// A Client is safe for concurrent use. To lose no messages, close its producers before closing it.
+// A Client is safe for concurrent use.
 type Client struct {
 	// immutable
 	handle
@@ -39,10 +40,11 @@ type Client struct {
 		err      error
 	}
 
+	closing sync.Once
+
 	// guarded by mu
 	mu      sync.Mutex
 	members map[*group.Member]*Group // those that are running; nil until the first
-	closed  bool
 }
 
 // handle names the embedded field, so that it is unexported.
@@ -132,20 +134,20 @@ func checkAddr(addr string) error {
 	return nil
 }
 
-// Close stops the client. Iterators yield ErrClosed and requests fail. Messages buffered by producers that
-// were not closed are reported as not sent or of unknown outcome, and Close returns their
-// *UndeliveredError.
-func (c *Client) Close() error {
-	c.mu.Lock()
-	if c.closed {
-		c.mu.Unlock()
-		return nil
-	}
-	c.closed = true
-	c.mu.Unlock()
-	err := c.producers.Close()
-	c.peer.Close()
-	c.link.Close()
+// Close sends the messages that the client's producers have accepted, and then stops the client. Iterators yield
+// ErrClosed and requests fail.
+//
+// It waits at most for the producers' DeliveryTimeout, 30 s by default. To wait less, first call Producer.Close with a
+// context. Messages that were not stored are counted in an *UndeliveredError, which Close returns and also logs, because
+// a deferred call drops it. Later calls wait for the first, and return nil.
+func (c *Client) Close() (err error) {
+	c.closing.Do(func() {
+		if err = c.producers.Close(); err != nil {
+			queue.VisibleLog(c.peer).Error("millrace: the client was closed, and not all of its messages were stored", "err", err)
+		}
+		c.peer.Close()
+		c.link.Close()
+	})
 	return err
 }
 

@@ -154,8 +154,8 @@ func Backoff(low, high time.Duration) Option {
 	}
 }
 
-// Logger sets the logger for connection events and failed handlers. Without it, only problems of handlers and tables
-// are logged, to slog.Default. Payloads are never logged.
+// Logger sets the logger for connection events and failed handlers. Without it, only lost messages and the problems
+// of handlers and tables are logged, to slog.Default. Payloads are never logged.
 func Logger(log *slog.Logger) Option {
 	return func(c *config) error {
 		if log != nil {

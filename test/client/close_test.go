@@ -3,8 +3,10 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -369,5 +371,37 @@ func TestBufferWaitLeaksNothingWhenCancelled(t *testing.T) {
 		require.NoError(t, p.Close(within(t)))
 		n, bytes := p.Buffered()
 		require.Zero(t, n+bytes)
+	})
+}
+
+func TestClientCloseSendsWhatItsProducersHaveAccepted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := open(t, b.Addr())
+		for _, p := range []*client.Producer{producer(t, c), producer(t, c, client.Linger(time.Minute))} {
+			for range 500 {
+				require.NoError(t, p.Async(message("m"), nil))
+			}
+		}
+		require.NoError(t, c.Close())
+		require.EqualValues(t, 1000, recordsIn(t, b.Client(), "t"))
+	})
+}
+
+func TestClientCloseGivesUpAfterOneDeliveryTimeoutAndLogsTheLoss(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var log strings.Builder
+		s := listenScript(t)
+		_, c := dial(t, s, client.Logger(slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))))
+		s.Stop()
+		s.DropConnections()
+		for range 3 {
+			require.NoError(t, producer(t, c, client.DeliveryTimeout(5*time.Second)).Async(message("m"), nil))
+		}
+		began := time.Now() // virtual time
+		var lost *client.UndeliveredError
+		require.ErrorAs(t, c.Close(), &lost)
+		require.Equal(t, 5*time.Second, time.Since(began))
+		require.Equal(t, 3, strings.Count(log.String(), "1 message undelivered"))
 	})
 }

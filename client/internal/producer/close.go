@@ -13,6 +13,20 @@ import (
 // Close sends the buffered messages until ctx ends, and stops the producer; see client.Producer.Close.
 func (p *Producer) Close(ctx context.Context) error { return p.close(ctx, ctx) }
 
+// closeWithClient closes a producer that the application has left open.
+func (p *Producer) closeWithClient() error {
+	limit := p.cfg.Timeout
+	if p.cfg.Transactional { // its open transaction will never commit
+		limit = 0
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	// Handlers may still be running. If the producer refused their messages throughout a long wait, their jobs would use
+	// up attempts.
+	_ = p.Drain(ctx) // close reports what is left
+	return p.close(ctx, context.Background())
+}
+
 // close implements Close. ctx limits the wait for the outcomes of buffered messages, and announcing limits the wait in
 // announceClose.
 func (p *Producer) close(ctx, announcing context.Context) error {

@@ -1,7 +1,6 @@
 package producer
 
 import (
-	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -26,20 +25,19 @@ type Set struct {
 	closed    bool
 }
 
-// Close closes the producers that are still open, and refuses new ones.
+// Close closes the producers that are still open, and refuses new ones. Each has its DeliveryTimeout to send what it has
+// accepted. They do that at the same time, so that an outage costs one timeout.
 func (s *Set) Close() error {
 	s.mu.Lock()
 	s.closed = true
 	producers := slices.Collect(maps.Keys(s.producers))
 	s.mu.Unlock()
-	now, cancel := context.WithCancel(context.Background())
-	cancel()
-	announcing, stop := context.WithTimeout(context.Background(), closeNoticeWait)
-	defer stop()
-	var errs []error
-	for _, p := range producers {
-		errs = append(errs, p.close(now, announcing))
+	errs := make([]error, len(producers))
+	var closing sync.WaitGroup
+	for i, p := range producers {
+		closing.Go(func() { errs[i] = p.closeWithClient() })
 	}
+	closing.Wait()
 	return errors.Join(errs...)
 }
 
