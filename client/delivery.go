@@ -73,11 +73,14 @@ func (d *Delivery) Ack(ctx context.Context) error {
 // transaction: if it fails in between or the lease was lost, the message is redelivered and the follow-ups are
 // published twice. AckAndSendAtomic does both in one transaction.
 //
-// Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
+// Errors: that of Producer.SendAll, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
 	d.leased.Attempting()
 	handling := HandlerContext(ctx, d.Topic)
-	send := func(list []producer.Message) ([]error, error) { return p.sendFollowUps(handling, list) }
+	send := func(list []producer.Message) ([]error, error) {
+		_, errs := p.sendAll(handling, list)
+		return errs, sendAllError(errs)
+	}
 	if err := p.engine.StoreFollowUps(handling, &d.leased, engineMessages(messages), send); err != nil {
 		return err
 	}

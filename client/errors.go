@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/client/internal/producer"
@@ -78,6 +79,35 @@ func (e *DeliveryError) Unwrap() []error {
 		return []error{e.Reason}
 	}
 	return []error{e.Reason, e.Last}
+}
+
+// SendAllError reports which messages of Producer.SendAll have failed. It matches what any of their errors matches.
+type SendAllError struct {
+	Errs []error // one for each message; nil if it was acknowledged
+}
+
+// sendAllError returns the error for the outcomes of a list of messages, or nil if none has failed.
+func sendAllError(errs []error) error {
+	if !slices.ContainsFunc(errs, isFailure) {
+		return nil
+	}
+	return &SendAllError{Errs: errs}
+}
+
+func isFailure(err error) bool { return err != nil }
+
+// Error counts the failures and gives the first.
+func (e *SendAllError) Error() string {
+	text := fmt.Sprintf("client: %d of %s failed", len(e.Unwrap()), display.Count(len(e.Errs), "message"))
+	if first := slices.IndexFunc(e.Errs, isFailure); first >= 0 {
+		text += fmt.Sprintf(", first messages[%d]: %v", first, e.Errs[first])
+	}
+	return text
+}
+
+// Unwrap returns the errors that are not nil.
+func (e *SendAllError) Unwrap() []error {
+	return slices.DeleteFunc(slices.Clone(e.Errs), func(err error) bool { return err == nil })
 }
 
 // IDConflictError reports that a message was not stored, because its partition has one with the same ID that was

@@ -2,8 +2,7 @@ package client
 
 import (
 	"context"
-	"errors"
-	"slices"
+	"fmt"
 
 	"github.com/millrace-mq/millrace/client/internal/producer"
 	"github.com/millrace-mq/millrace/protocol"
@@ -58,6 +57,65 @@ func (p *Producer) Send(ctx context.Context, m Message) (Ack, error) {
 	}
 	waiting.report(Ack(ack), err) // not deferred, because a panic would look like a success
 	return Ack(ack), err
+}
+
+// SendAll publishes messages in their order, and waits until just these are acknowledged. It returns an Ack for each.
+//
+//	acks, err := p.SendAll(ctx, events...)
+//
+// It is not a transaction; see SendAtomic. If any message fails, the error is a *SendAllError, which says which ones.
+// After a message that Async would refuse, the later ones are not sent. If ctx ends first, the messages without an
+// answer stay in the buffer, and have an unknown outcome.
+func (p *Producer) SendAll(ctx context.Context, messages ...Message) ([]Ack, error) {
+	acks, errs := p.sendAll(ctx, engineMessages(messages))
+	return acks, sendAllError(errs)
+}
+
+// sendAll implements SendAll, and returns the outcome of each message.
+func (p *Producer) sendAll(ctx context.Context, messages []producer.Message) (acks []Ack, errs []error) {
+	type answer struct {
+		index int
+		ack   Ack
+		err   error
+	}
+	answers := make(chan answer, len(messages)) // a callback may come after the return, so it does not write the results
+	acks, errs = make([]Ack, len(messages)), make([]error, len(messages))
+	unanswered := make([]bool, len(messages))
+
+	accepted := 0
+	for i, m := range messages {
+		err := ctx.Err()
+		if err == nil {
+			err = p.AsyncContext(ctx, Message(m), func(ack Ack, err error) { answers <- answer{i, ack, err} })
+		}
+		if err != nil {
+			errs[i] = err
+			skipped := fmt.Errorf("not sent after messages[%d] failed: %w", i, err)
+			for later := i + 1; later < len(errs); later++ {
+				errs[later] = skipped
+			}
+			break
+		}
+		unanswered[i] = true
+		accepted++
+	}
+
+	// Answers that have arrived count even if ctx has ended.
+	for accepted > 0 && (ctx.Err() == nil || len(answers) > 0) {
+		select {
+		case a := <-answers:
+			acks[a.index], errs[a.index], unanswered[a.index] = a.ack, a.err, false
+			accepted--
+		case <-ctx.Done():
+		}
+	}
+	for i, m := range messages {
+		if unanswered[i] {
+			partition, _ := m.Partition.Number()
+			errs[i] = &DeliveryError{Topic: m.Topic, Partition: partition, Sent: true, Reason: ctx.Err()}
+		}
+	}
+	return acks, errs
 }
 
 // Async copies a message into the producer's buffer and returns. If done is not nil, it is called exactly
@@ -169,33 +227,3 @@ func (p *Producer) Flush(ctx context.Context) error { return p.engine.Flush(ctx)
 // It returns an *UndeliveredError for messages that were still pending, or that failed earlier without a
 // callback. Later calls return the same result.
 func (p *Producer) Close(ctx context.Context) error { return p.engine.Close(ctx) }
-
-// sendFollowUps publishes messages, waits until all are acknowledged, and returns the result of each. That is
-// protocol.UnknownOutcome if ctx has ended first.
-func (p *Producer) sendFollowUps(ctx context.Context, messages []producer.Message) (results []error, err error) {
-	type answer struct {
-		index int
-		err   error
-	}
-	answers := make(chan answer, len(messages))
-	var errs []error
-	for i, m := range messages {
-		if err := p.AsyncContext(ctx, Message(m), func(_ Ack, err error) { answers <- answer{i, err} }); err != nil {
-			errs = append(errs, err)
-			break
-		}
-		results = append(results, protocol.UnknownOutcome)
-	}
-	taken := len(results)
-	results = append(results, slices.Repeat(errs, len(messages)-taken)...) // the rest share the error that stopped them
-	for range taken {
-		select {
-		case a := <-answers:
-			results[a.index] = a.err
-			errs = append(errs, a.err)
-		case <-ctx.Done():
-			return results, errors.Join(append(errs, ctx.Err())...)
-		}
-	}
-	return results, errors.Join(errs...)
-}
