@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"net"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
+	"github.com/millrace-mq/millrace/test/testenv/memnet"
 )
 
 func TestSendThenReadBack(t *testing.T) {
@@ -94,7 +96,7 @@ func TestOpenRetriesWhileTheBrokerIsReplaced(t *testing.T) {
 
 func TestOpenRefusesAnotherProtocol(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		for _, answer := range []string{"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n<html></html>", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"} {
+		for _, answer := range []string{"-ERR unknown command, with args beginning with:\r\n", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"} {
 			s := listenScript(t)
 			result := make(chan error, 1)
 			go func() {
@@ -107,6 +109,19 @@ func TestOpenRefusesAnotherProtocol(t *testing.T) {
 			conn.Drop()
 			require.ErrorContains(t, <-result, "is it a millrace broker?")
 		}
+	})
+}
+
+func TestOpenRecognizesTheHTTPPort(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		l, err := memnet.Listen("127.0.0.1:0")
+		require.NoError(t, err)
+		server := &http.Server{Handler: http.NotFoundHandler()}
+		defer server.Close()
+		go server.Serve(l)
+		_, err = client.Open(t.Context(), l.Addr().String(), onMemnet)
+		require.ErrorContains(t, err, "this port speaks HTTP")
+		require.NotErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
 

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -159,6 +160,11 @@ func (k *frameReader) nextData(run uint32) []byte {
 		}
 		end += n
 	}
+}
+
+// startsWith reports whether the bytes that are not parsed yet begin with prefix.
+func (k *frameReader) startsWith(prefix string) bool {
+	return k.cur != nil && bytes.HasPrefix(k.cur.buf[k.pos:k.end], []byte(prefix))
 }
 
 // skip discards the next n bytes.

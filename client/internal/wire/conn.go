@@ -197,7 +197,9 @@ func (c *Conn) greet() error {
 //
 // Ownership: the result points into the read buffer, and is valid until the next call.
 func (c *Conn) ask(op protocol.Opcode, payload []byte) ([]byte, error) {
-	if _, err := c.nc.Write(appendRequest(nil, op, 0, 0, 0, "", payload)); err != nil {
+	// An HTTP server waits for the end of a line. With this number it answers at once, and withHint recognizes it.
+	const correlation = '\n'
+	if _, err := c.nc.Write(appendRequest(nil, op, 0, correlation, 0, "", payload)); err != nil {
 		return nil, err
 	}
 	for {
@@ -232,6 +234,8 @@ func (c *Conn) withHint(err error) error {
 	_, encrypted := c.nc.(*tls.Conn)
 	var alert *net.OpError
 	switch {
+	case c.frames.startsWith("HTTP/"):
+		return errors.New("this port speaks HTTP, but the client needs the broker's listen.client port, 7654 by default")
 	case errors.As(err, &alert) && alert.Op == "remote error": // a TLS alert already states the cause
 		return err
 	case !encrypted && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)):
