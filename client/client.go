@@ -77,6 +77,7 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 		}
 	}
 	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), intercept: cfg.intercept}
+	c.intercept.setAddr(addrs[0])
 	c.jobs = jobtrack.New(jobBroker{c}, c.peer.RequestTimeout, time.Now)
 	if c.link, err = connect(ctx, c.peer, cfg.wait); err != nil {
 		c.peer.Close()

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/client/internal/producer"
+	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -74,6 +75,7 @@ type interceptors struct {
 	batches  []BatchInterceptor
 	handlers []HandlerInterceptor
 	groups   []GroupInterceptor
+	addr     *string // see ServerAddr
 }
 
 // wrap wraps a handler in the client's interceptors, last to first, so that the first is the outermost.
@@ -85,7 +87,8 @@ func (i *interceptors) wrap(h Handler) Handler {
 }
 
 // AfterSend lets a SendInterceptor or BatchInterceptor see the outcome of its publish. done is called exactly once,
-// with what the sender gets, also if the publish is then refused unsent. It must not wait for the producer.
+// with what the sender gets, also if the publish is then refused unsent. It must not wait for the producer. In a
+// Transaction, the outcome says only whether the message was stored; Commit tells whether it becomes readable.
 //
 // AfterSend returns false, and does nothing, unless ctx is that of a running interceptor.
 func AfterSend(ctx context.Context, done func(Ack, error)) bool {
@@ -98,68 +101,112 @@ func AfterSend(ctx context.Context, done func(Ack, error)) bool {
 	if in.ended {
 		return false
 	}
-	in.observers = append(in.observers, done)
+	in.observers = in.slot.Append(in.observers, done)
 	return true
+}
+
+// ServerAddr returns the address that the client was opened with, or the first of a list, if ctx is that of an
+// interceptor. Otherwise it returns "".
+func ServerAddr(ctx context.Context) string {
+	if addr, ok := ctx.Value(serverAddrKey{}).(*string); ok {
+		return *addr
+	}
+	return ""
+}
+
+// serverAddrKey is the key of a context's value, which is a *string so that a lookup allocates nothing.
+type serverAddrKey struct{}
+
+// setAddr makes the client's address available to the interceptors, through ServerAddr.
+func (i *interceptors) setAddr(addr string) {
+	i.addr = &addr
+	if len(i.handlers) > 0 {
+		i.handlers = slices.Insert(i.handlers, 0, func(next Handler) Handler {
+			return func(ctx context.Context, d *Delivery) error {
+				return next(context.WithValue(ctx, serverAddrKey{}, &addr), d)
+			}
+		})
+	}
+	if len(i.groups) > 0 {
+		i.groups = slices.Insert(i.groups, 0, func(next GroupHandler) GroupHandler {
+			return func(ctx context.Context, records []*Record) error {
+				return next(context.WithValue(ctx, serverAddrKey{}, &addr), records)
+			}
+		})
+	}
 }
 
 type interceptionKey struct{}
 
-// interception is the context of the interceptors of one publish. It collects what they pass to AfterSend.
+// interception is the context of the interceptors of one publish. It collects what they pass to AfterSend, and is then
+// the callback that gets the outcome, so that a publish allocates only once. A nil one has no observers.
 type interception struct {
 	context.Context
+	addr *string
+	done func(Ack, error) // the sender's callback, or nil
 
 	mu        sync.Mutex // an interceptor may hand its context to a goroutine that outlives it
-	observers observers
 	ended     bool
+	observers []func(Ack, error)
+	slot      wire.Slot[func(Ack, error)]
 }
 
 // Value implements context.Context.
 func (in *interception) Value(key any) any {
-	if key == (interceptionKey{}) {
+	switch key.(type) {
+	case interceptionKey:
 		return in
+	case serverAddrKey:
+		return in.addr
 	}
 	return in.Context.Value(key)
 }
 
-// end refuses further observers, and returns those that there are.
-func (in *interception) end() observers {
+// end refuses further observers. It returns in, or nil if there are none.
+func (in *interception) end() *interception {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.ended = true
-	return in.observers
+	if len(in.observers) == 0 {
+		return nil
+	}
+	return in
 }
 
-// observers are the functions that wait for the outcome of one publish.
-type observers []func(Ack, error)
-
 // report calls the observers last to first, so that the first interceptor is the outermost.
-func (o observers) report(ack Ack, err error) {
-	for _, done := range slices.Backward(o) {
+func (in *interception) report(ack Ack, err error) {
+	if in == nil {
+		return
+	}
+	for _, done := range slices.Backward(in.observers) {
 		done(ack, err)
 	}
 }
 
 // before returns the recipient of an asynchronous publish: the observers, and then the sender's callback, if any.
-func (o observers) before(done func(Ack, error)) producer.Recipient {
-	switch {
-	case len(o) == 0:
+func (in *interception) before(done func(Ack, error)) producer.Recipient {
+	if in == nil {
 		return recipient(done)
-	case done == nil:
-		return producer.Recipient{Callback: callback(o.report), OnlyObserves: true}
 	}
-	return recipient(func(ack Ack, err error) {
-		o.report(ack, err)
-		done(ack, err)
-	})
+	in.done = done
+	return producer.Recipient{Callback: in, OnlyObserves: done == nil}
+}
+
+// Complete implements producer.Callback.
+func (in *interception) Complete(ack producer.Ack, err error) {
+	in.report(Ack(ack), err)
+	if in.done != nil {
+		in.done(Ack(ack), err)
+	}
 }
 
 // interceptSend replaces m by the result of the interceptors. The caller owes the observers an outcome, also after
 // an error.
-func (p *Producer) interceptSend(ctx context.Context, m *Message) (_ observers, err error) {
+func (p *Producer) interceptSend(ctx context.Context, m *Message) (_ *interception, err error) {
 	if len(p.c.intercept.sends) == 0 {
 		return nil, nil
 	}
-	in := &interception{Context: ctx}
+	in := &interception{Context: ctx, addr: p.c.intercept.addr}
 	for _, intercept := range p.c.intercept.sends {
 		m.Headers = slices.Clip(m.Headers) // an append must not write into the caller's slice
 		if *m, err = intercept(in, *m); err != nil {
@@ -170,11 +217,11 @@ func (p *Producer) interceptSend(ctx context.Context, m *Message) (_ observers, 
 }
 
 // interceptBatch is interceptSend for a Batch.
-func (p *Producer) interceptBatch(ctx context.Context, topic string, b *Batch) (_ observers, err error) {
+func (p *Producer) interceptBatch(ctx context.Context, topic string, b *Batch) (_ *interception, err error) {
 	if len(p.c.intercept.batches) == 0 {
 		return nil, nil
 	}
-	in := &interception{Context: ctx}
+	in := &interception{Context: ctx, addr: p.c.intercept.addr}
 	for _, intercept := range p.c.intercept.batches {
 		if err = intercept(in, topic, b); err != nil {
 			break

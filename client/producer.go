@@ -15,7 +15,8 @@ import (
 // reconnects and errors.
 //
 // Callbacks run one at a time on a goroutine of the producer. They may use the producer but must not wait for it: Flush
-// and Close would deadlock, and so would Send if the buffer is full. See docs/reference/go.md for their order.
+// and Close would deadlock, and so would Send if the buffer is full. They run in order for each partition, except that
+// a failure can be reported early.
 type Producer struct {
 	c      *Client
 	engine *producer.Producer
@@ -151,7 +152,7 @@ func (p *Producer) async(ctx context.Context, m *Message, done func(Ack, error))
 // callback is the application's function as a producer.Callback.
 type callback func(Ack, error)
 
-func (f callback) Done(ack producer.Ack, err error) { f(Ack(ack), err) }
+func (f callback) Complete(ack producer.Ack, err error) { f(Ack(ack), err) }
 
 // recipient gives the outcome of a publish to done, which may be nil.
 func recipient(done func(Ack, error)) producer.Recipient {
@@ -199,7 +200,9 @@ func (p *Producer) SendBatch(ctx context.Context, topic string, partition uint32
 
 // Claim fences earlier producers with the same ProducerName in every partition of a topic, without waiting for a first
 // message. To continue a predecessor's work, call Claim and then read the topic. used reports whether the name had been
-// claimed or used before. See docs/reference/go.md for its errors.
+// claimed or used before. When Claim returns nil, everything that those producers have published precedes any end
+// position that is resolved afterwards. It retries transient errors until ctx ends, and some partitions may be claimed
+// by then. Without ProducerName, it fails with protocol.BadRequest.
 func (p *Producer) Claim(ctx context.Context, topic string) (used bool, err error) {
 	if p.engine.Config().Name == "" {
 		return false, &protocol.Error{Code: protocol.BadRequest, Detail: "Claim requires a named producer", Setting: "ProducerName"}

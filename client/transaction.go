@@ -10,8 +10,9 @@ import (
 )
 
 // SendAtomic publishes messages to any topics and partitions in one transaction: each of them is stored exactly once,
-// or none is. A transaction holds at most 4 MiB, and its messages cannot have an ID. See docs/reference/transactions.md
-// for order and retries.
+// or none is. A transaction holds at most 4 MiB, and its messages cannot have an ID. It is not ordered with the
+// messages of Async, ProducerName does not fence it, and Flush and Close do not wait for it. See
+// docs/applications/transactions.md.
 //
 // An error that matches protocol.UnknownOutcome means that all of the messages may have been stored. After any other,
 // none was. Errors: those of Async; the broker's.
@@ -27,7 +28,8 @@ func (p *Producer) SendAtomic(ctx context.Context, messages ...Message) error {
 // are stored, once, if and only if this ack takes effect. The producer must belong to a client of the same broker or
 // cluster, with a user who may read the queue.
 //
-// A failure is that of Ack. A handler of Work should return it.
+// A failure is that of Ack, as when the job's lease expires while the transaction is on its way to the broker. A
+// handler of Work should return it.
 func (d *Delivery) AckAndSendAtomic(ctx context.Context, p *Producer, messages ...Message) error {
 	return AckAllAndSendAtomic(ctx, p, []*Delivery{d}, messages...)
 }
@@ -85,7 +87,7 @@ func (b *GroupBatch) CommitAtAndSend(ctx context.Context, p *Producer, offset ui
 // transaction is one call of SendAtomic, AckAndSendAtomic, CommitAndSend or their variants.
 type transaction struct {
 	producer.Atomic
-	observers []observers // for each message that the interceptors have seen
+	observers []*interception // for each message that the interceptors have seen
 }
 
 // newAtomic returns a transaction with its own copy of the list, whose input is in the given partition, if it has one.

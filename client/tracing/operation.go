@@ -6,16 +6,15 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/baggage"
 	"go.opentelemetry.io/otel/codes"
-	"go.opentelemetry.io/otel/metric"
 	semconv "go.opentelemetry.io/otel/semconv/v1.44.0"
-	"go.opentelemetry.io/otel/semconv/v1.44.0/messagingconv"
 	"go.opentelemetry.io/otel/trace"
+	"go.opentelemetry.io/otel/trace/noop"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
@@ -24,52 +23,26 @@ import (
 // Conventions after 1.44 rename messaging.system. They are not stable, and following them would break users' queries.
 const system = "millrace"
 
-// The conventions advise these bounds in seconds, but messagingconv does not set them.
-var buckets = metric.WithExplicitBucketBoundaries(
-	0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
-
 var errPanicked = errors.New("the handler panicked")
-
-// instruments are the metrics of one provider.
-type instruments struct {
-	provider    metric.MeterProvider
-	sent        messagingconv.ClientSentMessages
-	consumed    messagingconv.ClientConsumedMessages
-	sendTime    messagingconv.ClientOperationDuration
-	processTime messagingconv.ProcessDuration
-}
-
-// lastInstruments saves creating them for each message, because a Tracer is a value that keeps no state.
-var lastInstruments atomic.Pointer[instruments]
-
-func (t Tracer) instruments() *instruments {
-	provider := t.MeterProvider
-	if provider == nil {
-		provider = otel.GetMeterProvider()
-	}
-	last := lastInstruments.Load()
-	if last != nil && reflect.ValueOf(provider).Comparable() && last.provider == provider {
-		return last
-	}
-	meter := provider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))
-	made := &instruments{provider: provider}
-	var errs [4]error // an instrument that fails records nothing
-	made.sent, errs[0] = messagingconv.NewClientSentMessages(meter)
-	made.consumed, errs[1] = messagingconv.NewClientConsumedMessages(meter)
-	made.sendTime, errs[2] = messagingconv.NewClientOperationDuration(meter, buckets)
-	made.processTime, errs[3] = messagingconv.NewProcessDuration(meter, buckets)
-	if err := errors.Join(errs[:]...); err != nil {
-		otel.Handle(err)
-	}
-	lastInstruments.Store(made)
-	return made
-}
 
 // operation is a running span of sending or processing.
 type operation struct {
 	ctx   context.Context // has the span
 	span  trace.Span
 	began time.Time
+	addr  string // of the broker
+}
+
+// onlyMeasures reports whether an operation in ctx would neither record a span nor have a context to pass on.
+func (t Tracer) onlyMeasures(ctx context.Context) bool {
+	provider := t.Provider
+	if provider == nil {
+		provider = otel.GetTracerProvider()
+	}
+	_, off := provider.(noop.TracerProvider)
+	// OpenTelemetry has no call that says whether the global provider was set. Until then, it has this type.
+	unset := t.Provider == nil && reflect.TypeOf(provider).String() == "*global.tracerProvider"
+	return (off || unset) && !trace.SpanContextFromContext(ctx).IsValid() && baggage.FromContext(ctx).Len() == 0
 }
 
 // start begins the span of an operation. Without a topic, it is named by the operation alone.
@@ -78,7 +51,8 @@ func (t Tracer) start(ctx context.Context, name, topic string, options ...trace.
 	if provider == nil {
 		provider = otel.GetTracerProvider()
 	}
-	attributes := append(destination(topic),
+	addr := client.ServerAddr(ctx)
+	attributes := append(slices.Concat(server(addr), destination(topic)),
 		semconv.MessagingSystemKey.String(system),
 		semconv.MessagingOperationName(name),
 		semconv.MessagingOperationTypeKey.String(name))
@@ -88,13 +62,13 @@ func (t Tracer) start(ctx context.Context, name, topic string, options ...trace.
 	began := time.Now()
 	options = append(options, trace.WithAttributes(attributes...), trace.WithTimestamp(began))
 	ctx, span := provider.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL)).Start(ctx, name, options...)
-	return operation{ctx, span, began}
+	return operation{ctx, span, began, addr}
 }
 
 // end ends the span, and returns its duration and the attribute of its error, if it has one.
 func (o operation) end(err error) (seconds float64, failure []attribute.KeyValue) {
 	if err != nil {
-		failure = []attribute.KeyValue{semconv.ErrorTypeKey.String(errorType(err))}
+		failure = failureOf(err)
 		o.span.SetAttributes(failure...)
 		o.span.SetStatus(codes.Error, err.Error())
 	}
@@ -108,11 +82,8 @@ func (t Tracer) endSend(o operation, topic string, messages int, ack client.Ack,
 	if err == nil && o.span.IsRecording() {
 		o.span.SetAttributes(ackAttributes(ack)...)
 	}
-	seconds, failure := o.end(err)
-	attributes := slices.Clip(append(destination(topic), failure...))
-	m := t.instruments()
-	m.sent.Add(o.ctx, int64(messages), "send", system, attributes...)
-	m.sendTime.Record(o.ctx, seconds, "send", system, append(attributes, semconv.MessagingOperationTypeSend)...)
+	seconds, _ := o.end(err)
+	t.instruments().sendsTo(target{o.addr, topic}).record(o.ctx, messages, seconds, err)
 }
 
 // delivered is what a handler got.
@@ -136,7 +107,7 @@ func (t Tracer) process(o operation, what delivered, handle func(context.Context
 		}
 		seconds, failure := o.end(outcome)
 		about := func(topic string) []attribute.KeyValue {
-			return slices.Concat(destination(topic), what.consumer, failure)
+			return slices.Concat(server(o.addr), destination(topic), what.consumer, failure)
 		}
 		m := t.instruments()
 		m.processTime.Record(o.ctx, seconds, "process", system, about(what.topic)...)
@@ -154,6 +125,14 @@ func destination(topic string) []attribute.KeyValue {
 		return nil
 	}
 	return []attribute.KeyValue{semconv.MessagingDestinationName(topic)}
+}
+
+// failureOf returns the attribute of an error, or none for nil.
+func failureOf(err error) []attribute.KeyValue {
+	if err == nil {
+		return nil
+	}
+	return []attribute.KeyValue{semconv.ErrorTypeKey.String(errorType(err))}
 }
 
 // errorType returns the broker's code, or else the type of the innermost error, because wrappers say nothing.

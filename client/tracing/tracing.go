@@ -50,20 +50,29 @@ type Tracer struct {
 // Send is a client.SendInterceptor, which never fails. It records a span that ends with the outcome of the publish,
 // and puts it into the message's headers as Inject does. Producer.Async has no context, so use AsyncContext.
 func (t Tracer) Send(ctx context.Context, m client.Message) (client.Message, error) {
+	if t.onlyMeasures(ctx) {
+		t.instruments().sendsTo(target{client.ServerAddr(ctx), m.Topic}).observe(ctx)
+		return m, nil
+	}
+	return t.traceSend(ctx, m), nil
+}
+
+// traceSend is Send with a span.
+func (t Tracer) traceSend(ctx context.Context, m client.Message) client.Message {
 	var send operation
 	topic := m.Topic
 	if !client.AfterSend(ctx, func(ack client.Ack, err error) { t.endSend(send, topic, 1, ack, err) }) {
-		return t.Inject(ctx, m), nil // no producer is calling, so no outcome would end the span
+		return t.Inject(ctx, m) // no producer is calling, so no outcome would end the span
 	}
 	id := trace.WithAttributes(optional(semconv.MessagingMessageIDKey, m.ID)...)
 	if kept := t.keptContext(ctx, m); kept.IsValid() {
 		// By the conventions, a span is a producer only if consumers will refer to it.
 		link := trace.WithLinks(trace.Link{SpanContext: kept})
 		send = t.start(ctx, "send", topic, trace.WithSpanKind(trace.SpanKindClient), id, link)
-		return m, nil
+		return m
 	}
 	send = t.start(ctx, "send", topic, trace.WithSpanKind(trace.SpanKindProducer), id)
-	return t.withContext(send.ctx, m), nil
+	return t.withContext(send.ctx, m)
 }
 
 // SendBatch is a client.BatchInterceptor, which never fails. It records one span for the batch. The messages are

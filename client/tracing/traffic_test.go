@@ -52,8 +52,12 @@ func (s service) series(t *testing.T, name string) (unit string, values map[stri
 	label := func(set attribute.Set) string {
 		var words []string
 		for _, a := range set.ToSlice() {
-			words = append(words, strings.TrimPrefix(string(a.Key), "messaging.")+"="+a.Value.AsString())
+			if name := string(a.Key); !strings.HasPrefix(name, "server.") {
+				words = append(words, strings.TrimPrefix(name, "messaging.")+"="+a.Value.AsString())
+			}
 		}
+		address, _ := set.Value("server.address")
+		require.NotEmpty(t, address.AsString(), "%s has no server.address", name)
 		return strings.Join(words, " ")
 	}
 	values = map[string]int{}

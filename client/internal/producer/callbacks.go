@@ -85,12 +85,12 @@ func (p *Producer) completeEpoch(list []completion) []completion {
 func (p *Producer) runBatchCallbacks(l *pipeline, b *batch) {
 	ack := b.ack(l, 0)
 	if b.batchFn != nil {
-		b.batchFn.Done(ack, b.err)
+		b.batchFn.Complete(ack, b.err)
 	}
 	step := b.ack(l, 1).Offset - ack.Offset // 0 if the records have no offsets
 	for i := range b.entries {
 		if fn := b.entries[i].fn; fn != nil {
-			fn.Done(ack, b.err)
+			fn.Complete(ack, b.err)
 		}
 		ack.Offset += step
 	}

@@ -9,13 +9,13 @@ import (
 
 // Callback gets the outcome of a message or batch, on the producer's callback goroutine. It is an interface so that a
 // function of the application's own Ack type becomes one without an allocation.
-type Callback interface{ Done(Ack, error) }
+type Callback interface{ Complete(Ack, error) }
 
 // CallbackFunc makes a function a Callback.
 type CallbackFunc func(Ack, error)
 
-// Done calls f.
-func (f CallbackFunc) Done(ack Ack, err error) { f(ack, err) }
+// Complete calls f.
+func (f CallbackFunc) Complete(ack Ack, err error) { f(ack, err) }
 
 // Recipient says who gets the outcome of an asynchronous publish. The zero value is nobody.
 type Recipient struct {
