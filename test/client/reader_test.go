@@ -699,9 +699,9 @@ func TestReadSurvivesDroppedConnections(t *testing.T) {
 	require.Equal(t, uint64(50_000), next)
 }
 
-// TestReadAllocatesNothingPerRecord reads a stream whose bytes were made before: what is
+// The test reads a stream whose bytes were made before: what is
 // allocated is the client's.
-func TestReadAllocatesNothingPerRecord(t *testing.T) {
+func TestReadWithReusedBuffersAllocatesNothingPerRecord(t *testing.T) {
 	system.Isolated(t, func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			s := listenScript(t)
@@ -717,7 +717,7 @@ func TestReadAllocatesNothingPerRecord(t *testing.T) {
 			counted := make(chan uint64, 1)
 			go func() {
 				n := 0
-				for _, err := range c.Read(context.Background(), "t", client.Until(protocol.At(frames*records))) {
+				for _, err := range c.Read(context.Background(), "t", client.Until(protocol.At(frames*records)), client.ReuseBuffers()) {
 					if err != nil {
 						break
 					}

@@ -18,7 +18,7 @@ func TestSendAllWaitsOnlyForItsMessagesAndKeepsTheirOrder(t *testing.T) {
 		c := testenv.Start(t).Client()
 		_, err := c.EnsureTopic(t.Context(), "full", client.TopicMaxBacklog(1))
 		require.NoError(t, err)
-		_, err = c.CreateSubscription(t.Context(), "full", protocol.SubscriptionSpec{Name: "idle"})
+		_, err = c.CreateSubscription(t.Context(), "full", protocol.SubscriptionSpec{Name: "idle"}, false)
 		require.NoError(t, err)
 		p := producer(t, c)
 		_, err = p.Send(t.Context(), client.Message{Topic: "full"})

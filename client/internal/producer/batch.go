@@ -78,7 +78,7 @@ type batch struct {
 
 	unreported  int  // failed records without a recipient
 	growsBuffer bool // the broker has acknowledged it, and it counts for bufferGrowth
-	aborted     bool // Close failed the batch, and counts all of its records as undelivered
+	aborted     bool // the batch has failed during Close, which counts all of its records as undelivered
 }
 
 // put appends a validated message to the batch's frame. e says who gets the message's outcome, and bytes is the buffer

@@ -21,6 +21,9 @@ func (p *Producer) closeWithClient() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
+	p.mu.Lock()
+	p.clientClosing = true
+	p.mu.Unlock()
 	// Handlers may still be running. If the producer refused their messages throughout a long wait, their jobs would use
 	// up attempts.
 	_ = p.Drain(ctx) // close reports what is left

@@ -525,6 +525,7 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 	}
 	if err != nil {
 		l.p.failTransaction(err)
+		b.aborted = b.aborted || l.p.clientClosing
 	}
 	b.base, b.level, b.err = at.Base, at.Level, err
 	b.duplicate, b.storedIn = at.Duplicate, at.In(l.partition)

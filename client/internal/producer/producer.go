@@ -76,6 +76,7 @@ type Producer struct {
 	unreported    UndeliveredError // failures without a callback since the last Flush
 	lost          error            // the first loss of acknowledged messages since the last Flush, without OnLostSuffix
 	failedAtClose UndeliveredError // messages that Close aborted
+	clientClosing bool             // Client.Close waits, and counts every failure in failedAtClose
 	closed        bool
 	closeDone     chan struct{} // closed when Close has finished
 	closeErr      error         // the result of Close

@@ -29,6 +29,7 @@ type Process struct {
 
 	mu               sync.Mutex
 	conns            []*DelayingConn
+	producers        []*client.Producer
 	dials            int // that have succeeded
 	unreachableUntil time.Time
 	stalledUntil     time.Time
@@ -66,6 +67,7 @@ func (e *Env) connect(ctx context.Context, name string, nodes []string, options 
 	e.goroutines.Go(func() {
 		<-p.Alive.Done()
 		p.Exit()
+		p.discardMessages()
 		_ = p.Close() // it has no connection left
 	})
 	return p, nil
@@ -102,7 +104,23 @@ func (p *Process) NewProducer(options ...client.ProducerOption) (*client.Produce
 	if p.env.patient {
 		options = append(slices.Clip(options), client.DeliveryTimeout(longestStall))
 	}
-	return p.Client.NewProducer(options...)
+	producer, err := p.Client.NewProducer(options...)
+	if err == nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.producers = append(p.producers, producer)
+	}
+	return producer, err
+}
+
+// discardMessages fails what the producers of a dead process have buffered, which Client.Close would try to send.
+func (p *Process) discardMessages() {
+	p.mu.Lock()
+	producers := p.producers
+	p.mu.Unlock()
+	for _, producer := range producers {
+		_ = producer.Close(p.Alive) // the histories have the outcomes
+	}
 }
 
 // Disconnect closes the connections of the process, which then reconnects.
