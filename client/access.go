@@ -14,7 +14,8 @@ import (
 )
 
 // PutUser durably creates or changes a user and returns the result. Changing or removing the password closes the
-// connections that used the old one.
+// connections that used the old one. Passwords are not normalized (no SASLprep), so the Logger gets a warning for one
+// that is not ASCII.
 func (c *Client) PutUser(ctx context.Context, name string, u access.UserChange) (info access.UserInfo, err error) {
 	salt := make([]byte, scram.SaltSize)
 	if _, err := rand.Read(salt); err != nil {
@@ -83,7 +84,8 @@ func (c *Client) DeleteToken(ctx context.Context, user, id string) error {
 	return err
 }
 
-// AddRules durably allows or denies rights in addition to the stored rules. It can be repeated after an error.
+// AddRules durably allows or denies rights in addition to the stored rules. After an error, some rules may be stored,
+// but no allow rule before all deny rules. The call can be repeated.
 func (c *Client) AddRules(ctx context.Context, rules ...access.Rule) error {
 	for i := range rules {
 		if err := rules[i].Check(); err != nil {

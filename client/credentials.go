@@ -121,7 +121,7 @@ func readSecret(path string) ([]byte, error) {
 }
 
 // FromEnvironment configures the address, TLS and the login from the variables that the command line reads, such as
-// MILLRACE_ADDR and MILLRACE_TOKEN. They are listed in docs/reference/go.md.
+// MILLRACE_ADDR and MILLRACE_TOKEN. They are listed in docs/applications/go.md.
 func FromEnvironment() Option {
 	return func(c *config) error {
 		c.defaultAddr = os.Getenv("MILLRACE_ADDR")

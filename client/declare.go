@@ -13,7 +13,7 @@ import (
 
 // Revision numbers the settings, filter and dead-letter topic that the other options declare, from 1. Raise it whenever
 // they change, so that an older instance of the program cannot undo them. It implies Complete, which
-// resets nothing while the number is the one in force. See docs/reference/revisions.md.
+// resets nothing while the number is the one in force. See docs/applications/events.md.
 func Revision(n uint64) QueueOption {
 	return func(c *queue.Config) error {
 		if err := settingrules.CheckRevision(n); err != nil {
@@ -71,7 +71,7 @@ func Complete() QueueOption {
 }
 
 // TopicComplete is Complete for EnsureTopic: other settings return to the broker's defaults. See
-// docs/reference/revisions.md for those that stay.
+// docs/applications/events.md for those that stay.
 func TopicComplete() TopicOption { return TopicOption{complete: true} }
 
 // DeclareSubscription is AlterSubscription for a spec that is the whole definition, as with Complete.

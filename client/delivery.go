@@ -17,7 +17,7 @@ import (
 //
 // Ack, AckWithResult, Then, Batch, Nack, NackIn, Snooze, Release and Dead settle it. Each waits until the settlement is
 // as durable as the topic. The first settlement counts, and a second one returns ErrSettled. A failed one returns a
-// *SettleError; see docs/reference/go.md.
+// *SettleError; see docs/applications/go.md.
 //
 // A Delivery owns its bytes, which stay valid after it is settled. Its methods are safe for concurrent
 // use as long as its fields are not changed.
@@ -71,7 +71,8 @@ func (d *Delivery) Ack(ctx context.Context) error {
 
 // AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery. It is not a
 // transaction: if it fails in between or the lease was lost, the message is redelivered and the follow-ups are
-// published twice. AckAndSendAtomic does both in one transaction.
+// published twice. If it gives up after storing some messages, the attempt counts, and the next attempt stores them
+// again. AckAndSendAtomic does both in one transaction.
 //
 // Errors: that of Producer.SendAll, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {

@@ -1,49 +1,41 @@
-// Package client is the Go client for millrace brokers and clusters.
+// Package client is the Go client for millrace brokers and clusters. Share one [Client] in a program. It batches,
+// retries and reconnects by itself.
 //
 //	c, err := client.Open(ctx, "127.0.0.1:7654")
+//	defer c.Close()
+//
+// # Publish
+//
+// [Producer.Send] returns once the message is stored. Messages with the same key keep their order.
+//
 //	p, err := c.NewProducer()
 //	ack, err := p.Send(ctx, client.Message{Topic: "orders", Key: key, Value: value})
 //
-// There are three ways to consume a topic. [Client.Read] reads it from any position and stores no
-// progress:
+// # Read
 //
-//	for rec, err := range c.Read(ctx, "orders", client.Until(protocol.End)) { … }
-//
-// A [Group] shares its partitions among members and commits their offsets:
+// A [Group] reads a topic in order, shares its partitions among the program's instances, and remembers its position.
+// Returning nil commits the records.
 //
 //	g, err := c.JoinGroup("audit", []string{"orders"})
 //	err = g.Work(ctx, func(ctx context.Context, records []*client.Record) error { … })
 //
-// A [Queue] leases single messages to workers, with retries and dead letters:
+// [Client.Read] reads from any position, and remembers nothing.
+//
+// # Work
+//
+// A [Queue] gives each message to one worker, as a job. Returning nil acknowledges the job. After an error it is retried,
+// and finally becomes a dead letter.
 //
 //	q, err := c.Queue("orders", "billing")
 //	err = q.Work(ctx, 8, func(ctx context.Context, d *client.Delivery) error { … })
 //
-// A [Table] keeps the latest value of each key in memory. A [Codec] publishes and handles values of a Go type.
-//
-// [Client.EnsureTopic] and [Queue.Ensure] create or update topics and queues at startup.
-//
-// [Producer.SendAtomic] publishes several messages in one transaction. [Client.NewTransactionalProducer] is for larger
-// transactions, and for those with input from several partitions.
-//
-// # Delivery guarantees
-//
-// Producers are idempotent: a batch that is sent again after a lost connection is stored once. Only a message that was
-// sent and not acknowledged within DeliveryTimeout ends in protocol.UnknownOutcome. Groups and queues deliver at least
-// once.
-//
-// Batching and reconnecting need no configuration. The page docs/reference/go.md explains both, and lists the errors of
-// administrative calls. It and the other pages that these comments name are at https://github.com/millrace-mq/millrace.
-//
-// # Memory ownership
-//
-// Send, Async and Batch.Add copy their arguments. AsyncBatch takes the batch's memory and replaces it. A *Record from
-// Read or a group's batch is valid until the next iteration; use Clone to keep a record. A *Delivery owns its bytes.
+// Groups and queues deliver at least once, so a handler may get a message again.
 //
 // # Errors
 //
-// Errors from the broker are *protocol.Error, with the actual value, the limit and the setting where those
-// apply. errors.Is matches them by protocol.Code. A [*DeliveryError] reports whether an unacknowledged
-// message was certainly not sent or has an unknown outcome. No message is dropped silently: failures
-// without a callback are counted in the [*UndeliveredError] of the next Flush or Close.
+// Match the broker's errors by their code, as in errors.Is(err, protocol.TooLarge). After protocol.UnknownOutcome, the
+// call may have taken effect.
+//
+// Whole programs are in docs/applications/go.md. That page and the others that these comments name are at
+// https://github.com/millrace-mq/millrace.
 package client

@@ -50,7 +50,7 @@ func (m Message) AllowingFailedParts() Message {
 //
 //	return d.Then(ctx, client.Message{Value: packed})
 //
-// A message without a Topic goes to the job's queue, and to no other queue of the topic. See docs/reference/flows.md
+// A message without a Topic goes to the job's queue, and to no other queue of the topic. See docs/applications/flows.md
 // for other topics, rights, limits and errors.
 func (d *Delivery) Then(ctx context.Context, next ...Message) error {
 	return d.ThenIn(ctx, "", next...)

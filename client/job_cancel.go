@@ -23,7 +23,7 @@ const (
 
 // Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
 // ended. It is safe to repeat, so cancel the job again after an error. The context of a running handler ends when its
-// lease is next extended. See docs/reference/queues.md for delayed jobs, flows and rights.
+// lease is next extended. See docs/applications/queues.md for delayed jobs, flows and rights.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.cancelCurrent(ctx, job)
 	if err != nil || status.State != protocol.StateCancelled {

@@ -25,7 +25,8 @@ type Message struct {
 	Value     []byte
 	Headers   []Header
 
-	// Delay is how long the message waits, counted from Send or Async. It is at most protocol.MaxDelay.
+	// Delay is how long the message waits, counted from Send or Async. It is at most protocol.MaxDelay. Delay and
+	// DeliverAt are taken from the caller's clock, and the broker compares them with its own.
 	Delay time.Duration
 
 	// DeliverAt is when the message is due, if Delay is 0. It is at most protocol.MaxDelay ahead. The zero
@@ -36,9 +37,10 @@ type Message struct {
 	// the topic's setting.
 	TTL time.Duration
 
-	// ID is an optional idempotency key of at most protocol.MaxID bytes. Within the topic's id_window (10 minutes
-	// by default), a repeat gets the first message's position and Ack.Duplicate. The same ID with other content
-	// fails with an *IDConflictError. See docs/reference/producers.md.
+	// ID is an optional idempotency key of at most protocol.MaxID bytes. Within the topic's id_window (10 minutes by
+	// default), a repeat gets the first message's position and Ack.Duplicate. The same ID with other content fails with
+	// an *IDConflictError. At high rates, use separate producers for messages with and without IDs, because each switch
+	// between the two costs a round trip. See docs/applications/producers.md.
 	ID string
 }
 

@@ -66,7 +66,8 @@ func Unnumbered() ProducerOption {
 	}
 }
 
-// Linger waits up to d for more messages before sending a batch to an idle partition. The default is 0.
+// Linger waits up to d for more messages before sending a batch to an idle partition. The default is 0, so no timer
+// holds back a lone message.
 func Linger(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.Linger = d
@@ -101,7 +102,8 @@ func BatchRecords(n int) ProducerOption {
 }
 
 // MaxBuffered limits the producer's pending messages and their bytes before compression. The default is 1,048,576
-// messages and 8 MiB. See docs/reference/go.md for when a larger buffer helps.
+// messages and 8 MiB. For topics with LZ4, the default buffer grows to as much as 32 MiB. The maximum is 8,388,607
+// messages and 512 GiB.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.MaxRecords, c.MaxBytes, c.MaxBytesLZ4 = records, bytes, bytes
@@ -135,8 +137,9 @@ func Durable(level protocol.Level) ProducerOption {
 	}
 }
 
-// DeliveryTimeout limits how long a message waits without progress, including retries. The default is 30 s. To limit
-// the whole time, pass a context to Send or Close.
+// DeliveryTimeout limits how long a message waits without progress, including retries. The default is 30 s. It counts
+// from the last progress, because a slow link may need longer to drain the buffer. To limit the whole time, pass a
+// context to Send or Close.
 func DeliveryTimeout(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.Timeout = d
@@ -207,7 +210,8 @@ func FailOnBacklog() ProducerOption {
 }
 
 // WaitOnBacklog lets a producer slow to the pace of the topic's consumers. For a message that waits because of
-// max_backlog, DeliveryTimeout starts again whenever the topic's backlog changes.
+// max_backlog, DeliveryTimeout starts again whenever the topic's backlog changes. Keep DeliveryTimeout above 2 s, the
+// longest pause between two retries.
 func WaitOnBacklog() ProducerOption {
 	return func(c *producerConfig) error {
 		c.WaitOnBacklog = true

@@ -85,7 +85,7 @@ func (c *Client) autoCreate(ctx context.Context, topic string) error {
 // are unsettled at a time. Lost connections and transient errors are retried.
 //
 // The loop may continue after a *CorruptError, whose messages were nacked. Other errors end the iterator; see
-// docs/reference/go.md.
+// docs/applications/go.md.
 func (q *Queue) Deliveries(ctx context.Context) iter.Seq2[*Delivery, error] {
 	return func(yield func(*Delivery, error) bool) {
 		for d, err := range queue.Deliveries(ctx, q.c.peer, &q.cfg) {

@@ -148,7 +148,7 @@ func BeginAt(pos protocol.Position) QueueOption {
 //	client.Match("type=order.refunded,payment.*")
 //
 // Each value is exact, or a prefix that ends in *. With protocol.NoFilter, Queue.Ensure removes the filter. See
-// docs/reference/filters.md.
+// docs/applications/events.md.
 func Match(pattern string) QueueOption {
 	return func(c *queue.Config) error {
 		if pattern == "" {
@@ -240,7 +240,7 @@ func NoRetain() QueueOption { return setting(protocol.SettingRetain, 0) }
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // InheritKey gives every successor, part or callback without a key the key of the job that returned it. That is the
-// default, with the exceptions in docs/reference/flows.md.
+// default, with the exceptions in docs/applications/flows.md.
 func InheritKey() QueueOption { return setting(protocol.SettingInheritKey, 1) }
 
 // NoInheritKey leaves a step without a key unless it names one, so that Fair and KeyInFlight do not count it as its job's
@@ -312,7 +312,7 @@ func Holder(name string) QueueOption {
 
 // Prefetch fixes how many messages of one Deliveries or Work may be leased and not settled, over all partitions; at
 // most 100,000, and for Work at least one for each worker. Without it the number adapts to the handler. See
-// docs/reference/go.md for the costs of a fixed number.
+// docs/applications/go.md for the costs of a fixed number.
 func Prefetch(n int) QueueOption {
 	return func(c *queue.Config) error {
 		c.Prefetch = n

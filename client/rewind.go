@@ -33,7 +33,7 @@ type Rewound struct {
 
 // RewindQueue makes a queue deliver its messages from a position again, through its present filter. If some partitions
 // fail, the result has the others, and the error names those for which to repeat the call. See
-// docs/reference/rewind.md.
+// docs/applications/events.md.
 func (c *Client) RewindQueue(ctx context.Context, r Rewind) ([]Rewound, error) {
 	if err := protocol.ValidGroup(r.Queue); err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ type WithdrawnRewind struct {
 }
 
 // WithdrawRewind ends the rewinds of a queue early. It is safe to repeat. If some partitions fail, the result has the
-// others. See docs/reference/rewind.md.
+// others. See docs/applications/events.md.
 func (c *Client) WithdrawRewind(ctx context.Context, w RewindWithdrawal) ([]WithdrawnRewind, error) {
 	if err := protocol.ValidGroup(w.Queue); err != nil {
 		return nil, err

@@ -73,7 +73,8 @@ func (c *Client) ScheduleStats(ctx context.Context, topic string) (s ScheduleSta
 }
 
 // CancelScheduled durably cancels the delayed message with the given ticket. True means that it will never be
-// delivered. False means that it was already released or cancelled, or never existed.
+// delivered. False means that it was already released or cancelled, or never existed. If a retry after a lost
+// connection finds nothing, the error matches protocol.UnknownOutcome, and a trace of the ticket shows what happened.
 func (c *Client) CancelScheduled(ctx context.Context, topic string, partition uint32, index uint64) (bool, error) {
 	return c.reschedule(ctx, protocol.OpScheduleCancel, 0, topic, protocol.ScheduleTicket{Partition: partition, Index: index})
 }

@@ -48,7 +48,7 @@ func schemaOf(m *schemawire.Info) Schema {
 }
 
 // SetSchema makes the broker validate every value that enters a topic against a JSON Schema. It adds a version, unless
-// the latest has this document and mode; changed reports that. See docs/reference/schemas.md.
+// the latest has this document and mode; changed reports that. See docs/applications/topics.md.
 func (c *Client) SetSchema(ctx context.Context, topic string, document []byte, mode SchemaMode) (s Schema, changed bool, err error) {
 	if mode != SchemaEnforce && mode != SchemaWarn {
 		return s, false, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown mode %q of a schema; use enforce or warn", mode)}

@@ -24,8 +24,9 @@ func (c *Client) CreateSubscription(ctx context.Context, topic string, spec prot
 	return c.makeSubscription(ctx, topic, &spec, flags)
 }
 
-// AlterSubscription changes the settings, filter and dead-letter topic that spec gives, and keeps the rest. It
-// creates a missing subscription, and is idempotent.
+// AlterSubscription changes the settings, filter and dead-letter topic that spec gives, and keeps the rest. It creates
+// a missing subscription, and is idempotent. After protocol.UnknownOutcome, a new filter may not be in force in every
+// partition yet, so repeat the call until it succeeds.
 func (c *Client) AlterSubscription(ctx context.Context, topic string, spec protocol.SubscriptionSpec) (protocol.SubscriptionInfo, error) {
 	return c.makeSubscription(ctx, topic, &spec, protocol.SubscriptionAlter)
 }
@@ -51,8 +52,9 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 	return info, rpc.UnknownOutcome(err) // a refusal would deny the change
 }
 
-// DeleteSubscription removes a subscription and its backlog; the messages stay in the topic. A later
-// subscription with the same name is a new one, and refuses settlements from the old one's consumers.
+// DeleteSubscription removes a subscription and its backlog; the messages stay in the topic. A later subscription with
+// the same name is a new one, and refuses settlements from the old one's consumers. After protocol.UnknownOutcome, a
+// retry could remove such a new one.
 func (c *Client) DeleteSubscription(ctx context.Context, topic, name string) error {
 	if err := errors.Join(protocol.ValidTopic(topic), protocol.ValidGroup(name)); err != nil {
 		return err
@@ -154,7 +156,7 @@ func (c *Client) setPaused(ctx context.Context, op protocol.Opcode, topic, name 
 }
 
 // PurgeSubscription durably discards a subscription's ready, leased and retrying messages, and returns their number.
-// They get no dead letter. If a partition fails, the number is that of the others. See docs/reference/queues.md.
+// They get no dead letter. If a partition fails, the number is that of the others. See docs/applications/queues.md.
 func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (purged uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err
@@ -178,7 +180,7 @@ func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (pur
 }
 
 // FilterBacklog discards the ready and retrying jobs that do not match a queue's filter, and returns their number. With
-// dryRun it only counts them. See docs/reference/filters.md for when it is needed.
+// dryRun it only counts them. See docs/applications/events.md for when it is needed.
 func (c *Client) FilterBacklog(ctx context.Context, topic, name string, dryRun bool) (filtered uint64, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err

@@ -97,7 +97,7 @@ func topicSwitch(id protocol.SettingID, on bool) TopicOption {
 }
 
 // TopicPartitions sets the number of partitions. It can be raised but not lowered, and raising it moves keys to other
-// partitions; see docs/reference/topics.md.
+// partitions; see docs/applications/topics.md.
 //
 // [Partition] chooses one of them for a message.
 func TopicPartitions(n int) TopicOption { return topicCount(protocol.SettingPartitions, int64(n)) }
@@ -217,7 +217,7 @@ func (c *Client) warnOfNanoseconds(topic string, list protocol.TopicSettings) {
 // TopicIDWindow sets how long each partition remembers a Message.ID; 0 turns the check off.
 func TopicIDWindow(d time.Duration) TopicOption { return topicDuration(protocol.SettingIDWindow, d) }
 
-// TopicMaxIDs limits the message IDs that each partition remembers; see docs/reference/producers.md.
+// TopicMaxIDs limits the message IDs that each partition remembers; see docs/applications/producers.md.
 func TopicMaxIDs(n int) TopicOption { return topicCount(protocol.SettingMaxIDs, int64(n)) }
 
 // TopicKeyHash sets the hash by which every interface chooses the partition of a key. Changing it moves keys to other

@@ -130,8 +130,9 @@ func (t *Transaction) failed() error {
 // transaction's input. Commit commits the group's offset after the last record that was yielded. After an abort the
 // member gets the records again, so the loop over Batches can simply continue.
 //
-// Call it from the loop over Batches. Do not commit those partitions in another way while the transaction is open. See
-// docs/reference/go.md for a loop that breaks, and for a lost partition.
+// Call it from the loop over Batches. Do not commit those partitions in another way while the transaction is open. If
+// the member loses one of them first, Commit aborts with ErrFenced. The loop may break, and then commit. The record at
+// the break comes again unless the transaction has sent a message since it was yielded.
 func (t *Transaction) Consume(b *GroupBatch) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		in := t.inputOf(b.in())
@@ -205,7 +206,7 @@ func (t *Transaction) close() {
 
 // Commit waits for the transaction's messages, and commits them together with its offsets. It returns nil when that is
 // durable. After ErrTransactionAborted, nothing has taken effect. After protocol.UnknownOutcome, call Commit again to
-// find out. See docs/reference/go.md.
+// find out; Begin and Close complete it too. Otherwise, later calls return the same result.
 func (t *Transaction) Commit(ctx context.Context) error {
 	if err := t.p.takeTurn(ctx); err != nil {
 		return err
@@ -347,8 +348,9 @@ func (t *Transaction) discard(cause error) {
 	}
 }
 
-// Abort discards the transaction's messages and offsets. It may be deferred, because it has no effect after Commit. See
-// docs/reference/go.md for its errors.
+// Abort discards the transaction's messages and offsets. It may be deferred, because it has no effect after Commit. The
+// transaction can never commit afterwards, even if Abort fails. Readers then wait until Abort is repeated, until the
+// next Begin, or for the timeout. It returns ErrTransactionEnded if Commit has succeeded or has an unknown outcome.
 func (t *Transaction) Abort(ctx context.Context) error {
 	if err := t.p.takeTurn(ctx); err != nil {
 		t.fail(err)

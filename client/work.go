@@ -56,7 +56,8 @@ type Handler func(ctx context.Context, d *Delivery) error
 //	Release(err)     redeliver without using an attempt
 //	a panic          nack with the panic's value and stack; the worker continues
 //
-// If a handler settles its delivery itself, its result is ignored. Failures go to the client's Logger and to
+// If a handler settles its delivery itself, its result is ignored. If that has failed, as Then or Batch can, returning
+// nil counts as returning the error; call Ack to end the job anyway. Failures go to the client's Logger and to
 // QueueHooks.Failed. Without either, they are visible only in dead letters and in millrace trace.
 //
 // The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is lost
@@ -64,7 +65,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 // to finish.
 //
 // Work returns nil if everything was settled, an *UnfinishedError if not, ErrHandlersHung, or an error of Deliveries if
-// it stops before ctx ends. See docs/reference/go.md for prefetching, limits and hung handlers.
+// it stops before ctx ends. See docs/applications/go.md for prefetching, limits and hung handlers.
 func (q *Queue) Work(ctx context.Context, n int, handler Handler) error {
 	if err := positive("workers", n); err != nil {
 		return err
@@ -102,7 +103,7 @@ func workError(left []*queue.Delivery, err error) error {
 
 // HandlerContext marks a context as that of code which handles a message of the topic, so that what it publishes there
 // is accepted beyond max_backlog. The context of a handler of Queue.Work has the mark already. See
-// docs/reference/producers.md.
+// docs/applications/producers.md.
 func HandlerContext(ctx context.Context, topic string) context.Context {
 	return producer.HandlerContext(ctx, topic)
 }

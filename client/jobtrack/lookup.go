@@ -1,7 +1,8 @@
 // Package jobtrack looks up jobs and waits for their end, for the Go client and the HTTP API.
 //
 // All waits for one partition of a queue share one JOB_WATCH, which reports the offsets and tickets that ended. Only
-// those jobs are looked up again, so an idle wait costs no request and no goroutine.
+// those jobs are looked up again, so an idle wait costs no request and no goroutine. Registering each wait in the
+// broker would need cancellation, a bound, and a repeat after every failover.
 package jobtrack
 
 import (

@@ -9,4 +9,8 @@
 // `millrace-gateway outbox relay`. [Table.Schema] returns the statements that create the table.
 //
 // The package supports PostgreSQL and SQLite, and imports no driver.
+//
+// The relay reads the oldest rows and deletes them once they are durable, because a cursor would pass a row whose
+// transaction commits late. It polls and holds no lock while it publishes, because NOTIFY serializes commits and long
+// transactions block vacuuming.
 package outbox

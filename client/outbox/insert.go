@@ -23,7 +23,8 @@ type Statement struct {
 }
 
 // Add inserts a message into DefaultTable, in PostgreSQL or SQLite. exec is a method of the application's transaction:
-// ExecContext with database/sql or Bun, or Exec with pgx. See Table.Insert for the rules, and for other tables.
+// ExecContext with database/sql or Bun, or Exec with pgx. Add recognizes Bun's method and uses its placeholders; if you
+// wrap that method, pass tx.Tx.ExecContext instead. See Table.Insert for the rules, and for other tables.
 func Add[Result any](ctx context.Context, exec func(context.Context, string, ...any) (Result, error), m client.Message) error {
 	insert, err := Insert(m)
 	if err != nil {

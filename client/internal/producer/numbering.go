@@ -17,7 +17,8 @@ import (
 
 // This file makes a producer idempotent. A pipeline, which sends to one partition, numbers its batches of messages. A
 // run is the batches that are sent and acknowledged together. A batch is abandoned when its sender has already been
-// given an error, although the broker may still store it.
+// given an error, although the broker may still store it. It is sent again only if later ones are waiting; otherwise
+// the next batch starts a new epoch, which fences every copy.
 
 // numbering assigns sequence numbers to a pipeline's batches, so that the broker appends none of them twice.
 //

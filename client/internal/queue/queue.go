@@ -1,5 +1,8 @@
 // Package queue implements a queue consumer for package client: it keeps the connection and the leases, splits
 // incoming frames into deliveries, and settles them.
+//
+// A handler is abandoned only if it has a timeout. Go cannot stop a goroutine, so freeing its slot would run more
+// handlers than were asked for.
 package queue
 
 import (

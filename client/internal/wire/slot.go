@@ -1,8 +1,7 @@
 package wire
 
 // Slot is inline storage for a slice of one element, inside the struct that owns the slice. It saves a cache miss: a
-// connection that sends rarely has no data in the CPU caches, and pays for each object that it touches
-// (docs/design/connections.md#many-connections).
+// connection that sends rarely has no data in the CPU caches, and pays for each object that it touches.
 //
 // Ownership: a Slot backs one slice, which must be cloned before it is passed to another owner. The enclosing struct
 // must not be copied after first use.

@@ -10,9 +10,9 @@ import (
 // of the maximum of net.ipv4.tcp_rmem, and allocates memory only for received data.
 //
 // Linux autotunes the window to the amount that is read in one round trip. With a nearby broker that is far less than
-// the credit, so the broker stalls whenever the reader does (docs/design/connections.md#socket-buffers). SO_RCVBUF
-// would disable autotuning, and most hosts cap it at 208 KiB. Setting a larger SO_RCVLOWAT grows the buffer permanently
-// (tcp_set_rcvlowat, since Linux 4.18), so the mark is set and then reset.
+// the credit, so the broker stalls whenever the reader does. SO_RCVBUF would disable autotuning, and most hosts cap it
+// at 208 KiB. Setting a larger SO_RCVLOWAT grows the buffer permanently (tcp_set_rcvlowat, since Linux 4.18), so the
+// mark is set and then reset.
 //
 // Errors: the connection is closed, or the mark could not be reset. The connection is unusable in both cases.
 func widenWindow(nc net.Conn, bytes int) error {
