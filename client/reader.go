@@ -97,7 +97,7 @@ func Until(pos protocol.Position) ReadOption {
 }
 
 // OnCaughtUp calls f once, between two iterations, when the loop has had all records that the topic held at its start.
-// The loop then follows the topic. It cannot be used with Until.
+// It waits for those behind an open transaction. The loop then follows the topic. It cannot be used with Until.
 func OnCaughtUp(f func()) ReadOption {
 	return func(c *reader.Config) error {
 		c.CaughtUp = f

@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"maps"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/reader"
+	"github.com/millrace-mq/millrace/client/internal/table"
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -20,6 +21,9 @@ const lastingFaultPause = 30 * time.Second
 
 // Table holds the latest value of each key of a topic in memory, and follows the topic until it or its client is
 // closed. It is safe for concurrent use. Its values stay valid, and are shared, so do not modify them.
+//
+// A key leaves the table at a tombstone, and when the TTL of its latest message or the topic's ttl has passed. The
+// table reads that setting when it loads.
 type Table[T any] struct {
 	// immutable
 	c      *Client
@@ -29,17 +33,20 @@ type Table[T any] struct {
 	loaded chan struct{} // closed when rows is first set
 	ended  chan struct{} // closed when follow has returned
 
-	splitLogged bool // owned by follow
+	// owned by follow
+	splitLogged bool
+	ttl         time.Duration // of the topic; 0 = none
 
 	// guarded by mu; only follow writes them, so it reads them without the lock
 	mu         sync.RWMutex
-	rows       *tableRows[T]
+	rows       *table.Rows[T]
 	staleSince time.Time
 	staleCause error // nil = the table is current
 }
 
-// Table loads a compacted topic into memory, and returns once it has caught up. ctx limits only that wait: the table
-// then follows the topic until Close. [Codec.Table] also decodes the values.
+// Table loads a compacted topic into memory, and returns once it has every message that was acknowledged before the
+// call. Those behind an open transaction are readable only when that ends, so Table waits for it. ctx limits only the
+// wait: the table then follows the topic until Close. [Codec.Table] also decodes the values.
 //
 // Errors: those of Read; protocol.BadRequest if the topic is not compacted and has a retention limit.
 func (c *Client) Table(ctx context.Context, topic string) (*Table[[]byte], error) {
@@ -71,17 +78,14 @@ func openTable[T any](ctx context.Context, c *Client, topic string, decode decod
 func (t *Table[T]) Get(key string) (value T, ok bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if row := t.rows.find(key); row != nil {
-		return row.value, row.present
-	}
-	return value, false
+	return t.rows.Get(key)
 }
 
 // Len returns the number of keys that have a value.
 func (t *Table[T]) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.rows.present
+	return t.rows.Len()
 }
 
 // All yields each key once with its value, in no particular order. It may miss changes that arrive meanwhile, and does
@@ -89,13 +93,13 @@ func (t *Table[T]) Len() int {
 func (t *Table[T]) All() iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		t.mu.RLock()
-		rows, count := t.rows, t.rows.count
+		rows, count := t.rows, t.rows.Count()
 		t.mu.RUnlock()
 		for i := range count {
 			t.mu.RLock()
-			row := *rows.at(i)
+			key, value, ok := rows.Row(i)
 			t.mu.RUnlock()
-			if row.present && !yield(row.key, row.value) {
+			if ok && !yield(key, value) {
 				return
 			}
 		}
@@ -117,7 +121,7 @@ func (t *Table[T]) Stale() (time.Duration, error) {
 func (t *Table[T]) Undecodable() map[string]error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return maps.Clone(t.rows.undecodable)
+	return t.rows.Undecodable()
 }
 
 // Close stops following the topic. The contents remain readable.
@@ -173,6 +177,8 @@ func (t *Table[T]) acceptSettings(settings protocol.TopicSettings) error {
 	cleanup, _ := settings.Get(protocol.SettingCleanup)     // a setting that is not listed is 0
 	age, _ := settings.Get(protocol.SettingRetention)       // likewise
 	size, _ := settings.Get(protocol.SettingRetentionBytes) // likewise
+	millis, _ := settings.Get(protocol.SettingTTL)          // likewise
+	t.ttl = time.Duration(min(millis, math.MaxInt64/uint64(time.Millisecond))) * time.Millisecond
 	compacted := protocol.Cleanup(cleanup)&protocol.CleanupCompact != 0
 	keepsAll := age == 0 && size == 0
 	if compacted || keepsAll {
@@ -187,15 +193,16 @@ func (t *Table[T]) acceptSettings(settings protocol.TopicSettings) error {
 // read fills new rows from the start of the topic, and applies later records to them until it fails. The rows replace
 // the table's once they have caught up, and need no lock before that.
 func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
-	rows := newTableRows[T]()
+	var expireAt uint64 // of the current record
+	rows := table.NewRows[T](t.c.producers.Now)
 	watch := func(cfg *reader.Config) error {
-		cfg.Stale, cfg.Accept = t.markStale, t.acceptSettings
+		cfg.Stale, cfg.Accept, cfg.ExpireAt = t.markStale, t.acceptSettings, &expireAt
 		cfg.CaughtUp = func() {
 			if !caughtUp {
-				t.logUndecodable(len(rows.undecodable))
+				t.logUndecodable(rows.CountUndecodable())
 			}
 			caughtUp = true
-			rows = rows.swept(true)
+			rows = rows.Swept(true)
 			t.install(rows, nil)
 		}
 		return nil
@@ -207,47 +214,51 @@ func (t *Table[T]) read(ctx context.Context) (caughtUp bool, err error) {
 		if rec.Key == nil {
 			continue
 		}
-		change := t.changeOf(rec, rows)
+		change := t.changeOf(rec, expireAt, rows)
 		if !caughtUp {
-			if rows.apply(rec, change) {
+			if rows.Apply((*wire.Record)(rec), change) {
 				t.logSplit(rec)
 			}
-			rows = rows.swept(false)
+			rows = rows.Swept(false)
 			continue
 		}
-		allDecoded := len(rows.undecodable) == 0
+		allDecoded := rows.CountUndecodable() == 0
 		t.mu.Lock()
-		split := rows.apply(rec, change)
+		split := rows.Apply((*wire.Record)(rec), change)
 		t.mu.Unlock()
 		if split {
 			t.logSplit(rec)
 		}
 		if allDecoded {
-			t.logUndecodable(len(rows.undecodable))
+			t.logUndecodable(rows.CountUndecodable())
 		}
-		if rows = rows.swept(t.staleCause == nil); rows != t.rows {
+		if rows = rows.Swept(t.staleCause == nil); rows != t.rows {
 			t.install(rows, t.staleCause)
 		}
 	}
 	return caughtUp, ErrClosed // only a read with an end stops without an error
 }
 
-// changeOf returns what a record makes of its key.
-func (t *Table[T]) changeOf(rec *Record, rows *tableRows[T]) (change rowChange[T]) {
+// changeOf returns what a record makes of its key. expireAt is the record's own expiry, in ns since 1970, or 0.
+func (t *Table[T]) changeOf(rec *Record, expireAt uint64, rows *table.Rows[T]) (change table.Change[T]) {
 	switch {
 	case rec.Value == nil:
+		return change
 	case t.decode == nil:
-		change.present = true
-		change.held = rows.hold(&change.value, rec.Value)
+		change = rows.Bytes(rec.Value)
 	default:
-		change.value, change.err = t.decode(rec)
-		change.present = change.err == nil
+		change.Value, change.Err = t.decode(rec)
+		change.Present = change.Err == nil
+	}
+	change.ExpireAt = expireAt
+	if byTopic := rec.Timestamp + uint64(t.ttl); t.ttl > 0 && (expireAt == 0 || byTopic < expireAt) {
+		change.ExpireAt = byTopic
 	}
 	return change
 }
 
 // install gives the rows to the table's readers. staleCause is nil if they are current.
-func (t *Table[T]) install(rows *tableRows[T], staleCause error) {
+func (t *Table[T]) install(rows *table.Rows[T], staleCause error) {
 	first := t.rows == nil
 	t.mu.Lock()
 	t.rows, t.staleCause = rows, staleCause

@@ -122,7 +122,7 @@ var Values = []ValueSpec{
 	{"cancel flags", true, uint64(protocol.CancelOne), "one", "only the message whose ID has the XXH64 in due is cancelled; not with freeIDs"},
 	{"describe flags", true, uint64(protocol.DescribeIdentity), "identity", "only the name and the id; any of the rights read, write and describe is enough"},
 	{"describe flags", true, uint64(protocol.DescribeCleanup), "cleanup",
-		"with identity and the right read: also cleanup, retention, retention_bytes and delete_retention"},
+		"with identity and the right read: also cleanup, retention, retention_bytes, delete_retention and ttl"},
 	{"groups flags", true, uint64(protocol.GroupsComplete), "complete", "NO_QUORUM instead of a page that may lack groups or topics because a partition's leader did not answer"},
 	{"groups flags", true, uint64(protocol.GroupsRestore), "restore", "GROUP_DESCRIBE only: a member has returned, so a new coordinator restores the recorded owners as it does for GROUP_JOIN"},
 	{"cron flags", true, uint64(protocol.CronOwner), "owner", "in the reply, the expression of a schedule that has an owner ends with a space, and a first header x-cron-owner names that user; neither is part of the definition"},

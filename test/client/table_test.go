@@ -209,7 +209,7 @@ func TestReaderTellsOnceThatItHasCaughtUp(t *testing.T) {
 				b := testenv.Start(t)
 				k := newKeyedTopic(t, b.Client(), client.TopicPartitions(partitions))
 				tc.fill(k)
-				ctx, stop := context.WithCancel(within(t))
+				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
 				events := make(chan string, 16)
 				go func() {
@@ -226,11 +226,13 @@ func TestReaderTellsOnceThatItHasCaughtUp(t *testing.T) {
 					return list
 				}
 				got := taken()
+				if name == "open" {
+					require.NotContains(t, got, "caught up")
+					testenv.Sleep(time.Minute) // the transaction times out
+					got = append(got, taken()...)
+				}
 				require.ElementsMatch(t, append(tc.want, "caught up"), got)
 				require.Equal(t, "caught up", got[len(got)-1])
-				if name == "open" {
-					return
-				}
 				k.put("a", "later")
 				require.Equal(t, []string{"later"}, taken())
 				b.DropConnections()

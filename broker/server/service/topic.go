@@ -109,11 +109,11 @@ var _ = serveKey(protocol.OpTopicDescribe, func(c *call) (Reply, error) {
 	return c.topicInfo(t), nil
 })
 
-// cleanupSettings keeps the settings from which a reader can tell which messages it may have missed.
+// cleanupSettings keeps the settings from which a reader can tell which messages it may have missed, and which have expired.
 func cleanupSettings(all protocol.TopicSettings) protocol.TopicSettings {
 	return slices.DeleteFunc(all, func(s protocol.Setting) bool {
 		return s.ID != protocol.SettingCleanup && s.ID != protocol.SettingDeleteRetention &&
-			s.ID != protocol.SettingRetention && s.ID != protocol.SettingRetentionBytes
+			s.ID != protocol.SettingRetention && s.ID != protocol.SettingRetentionBytes && s.ID != protocol.SettingTTL
 	})
 }
 

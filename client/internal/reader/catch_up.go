@@ -3,6 +3,7 @@ package reader
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -15,6 +16,9 @@ import (
 // Offsets do not tell a reader that it has caught up, because the last ones may have no records for it. So with
 // Config.CaughtUp, a partition is first read in a round: a subscription that stops at the partition's end, and whose
 // completion the broker reports. The partition is followed from there.
+//
+// That end is the first message of an open transaction, if there is one, although later messages were acknowledged. So
+// a load first asks for the end of all messages, and has a further round if the first one stops before that.
 
 // ErrOvertaken ends a read with Config.Stale when compaction has removed records before they were read.
 var ErrOvertaken = errors.New("client: compaction has removed records that were not read yet")
@@ -63,6 +67,29 @@ func (r *reader) learnSettings(ctx context.Context) error {
 	return r.cfg.Accept(info.Settings)
 }
 
+// learnRequired sets p.required, and then calls then. It makes an empty subscription, which needs only the right to read.
+func (r *reader) learnRequired(p *part, then func()) {
+	r.lastSub++
+	m := protocol.Subscribe{Subscription: r.lastSub, Flags: txn.SubscribeUncommitted, From: protocol.End, HasTo: true, To: protocol.End}
+	if r.cfg.Follower && p.conn.Hello.Features&protocol.FeatureFollower != 0 {
+		m.Flags |= protocol.SubscribeFollower
+	}
+	k := p.conn.Subscribe(protocol.OpSubscribe, m.Subscription, p.handle, m.AppendTo(nil))
+	r.afterSubscribe(p, k, func(reply protocol.SubscribeReply) error {
+		p.required = reply.Stop
+		then()
+		return nil
+	})
+}
+
+// roundEnd returns where the partition's next round stops.
+func (p *part) roundEnd() protocol.Position {
+	if p.heldBack {
+		return protocol.At(p.required)
+	}
+	return protocol.End
+}
+
 // readsInRound reports whether the partition's next subscription is a round.
 func (r *reader) readsInRound(p *part) bool { return r.catchesUp() && p.phase != following }
 
@@ -83,8 +110,13 @@ func (r *reader) advanceRounds() {
 			p.round.needed = p.round.end
 		}
 		// Otherwise a key might be missing, because compaction has replaced its record by one after the stop.
-		if p.round.needed <= p.round.stop {
+		p.heldBack = p.round.stop < p.required
+		if p.round.needed <= p.round.stop && !p.heldBack {
 			p.phase = following
+		}
+		if p.heldBack && r.cfg.Stale != nil {
+			r.cfg.Stale(fmt.Errorf("client: an open transaction holds back %s/%d from offset %d on; "+
+				"see millrace transactions ls --topic %[1]s", r.cfg.Topic, p.number, p.round.stop))
 		}
 		delete(r.subs, p.sub)
 		p.resubscribe()

@@ -45,6 +45,9 @@ type Config struct {
 
 	// Accept, which Stale needs, may refuse the topic's settings with a *protocol.Error before the first record.
 	Accept func(protocol.TopicSettings) error
+
+	// ExpireAt, unless it is nil, holds when the record that is being yielded expires, in ns since 1970, or 0.
+	ExpireAt *uint64
 }
 
 // output turns each decoded record into what the application gets.
@@ -102,6 +105,10 @@ func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, as func(*
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached; *wire.CorruptError.
 func yieldRecords[R any](r *reader, p *part, f protocol.Frame, out *output[R], yield func(*R, error) bool) error {
+	if at := r.cfg.ExpireAt; at != nil {
+		*at = f.Prelude().ExpireAt
+		defer func() { *at = 0 }() // simple frames have no expiry
+	}
 	lane := wire.LaneIn(f)
 	_, end := f.Span()
 	from, stop := p.next, p.stop
@@ -168,8 +175,10 @@ type part struct {
 	damage  wire.Damage
 	done    bool
 
-	phase phase
-	round round
+	phase    phase
+	round    round
+	required uint64 // while it loads: the end of all its messages, also of those behind an open transaction
+	heldBack bool   // the last round has stopped before that
 	// exposedAt is when the load began, or when the partition was last followed. An unread tombstone of a key that was
 	// read can only have been compacted since then, and stays for delete_retention from that moment.
 	exposedAt time.Time

@@ -295,6 +295,16 @@ func (r *reader) subscribeAfter(p *part, open *wire.Call, sharers int, done func
 				r.afterSubscribe(p, r.startSubscribe(p, sharers), accept)
 			})
 		}
+		p.required, p.heldBack = 0, false
+		if loads := r.readsInRound(p) && p.phase != recovering; loads {
+			subscribe := p.resubscribe
+			p.resubscribe = func() { // also if the first request suspends the partition
+				r.learnRequired(p, func() {
+					p.resubscribe = subscribe
+					subscribe()
+				})
+			}
+		}
 		p.resubscribe()
 		return nil
 	})
@@ -366,7 +376,7 @@ func (r *reader) startSubscribe(p *part, sharers int) *wire.Call {
 		m.Credit = p.window
 	}
 	if r.readsInRound(p) {
-		m.HasTo, m.To = true, protocol.End
+		m.HasTo, m.To = true, p.roundEnd()
 	}
 	if p.phase == loading && p.lastEnd == 0 {
 		p.exposedAt = wallClock()
