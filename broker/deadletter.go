@@ -183,6 +183,11 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d jobs.Death) (
 	return jobs.LetterFate{}, nil
 }
 
+// Restored implements partition.Topic.
+func (t topicHooks) Restored(n uint32) (at int64, formerEpochs uint32) {
+	return t.restoredAt(n), t.epochs
+}
+
 // FindLetterPage searches one partition of a dead-letter topic: the first that may have letters from q.From on.
 func (t topicHooks) FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error) {
 	syncing, cancel := context.WithTimeout(ctx, endTimeout)

@@ -165,21 +165,33 @@ func (c Codec[T]) SetHandler(handle func(ctx context.Context, set []*Delivery, v
 	}
 }
 
-// GroupHandler returns a handler for Group.Work, in which values[i] is the value of records[i].
+// GroupHandler returns a handler for Group.Work and Group.WorkMany, in which values[i] is the value of records[i]. It
+// first makes dead letters of the records that cannot be decoded, and passes on the others.
 func (c Codec[T]) GroupHandler(handle func(ctx context.Context, records []*Record, values []T) error) GroupHandler {
 	if handle == nil {
 		return nil // for Work to refuse
 	}
 	return func(ctx context.Context, records []*Record) error {
-		values := make([]T, len(records))
-		for i, rec := range records {
+		decoded := make([]*Record, 0, len(records))
+		values := make([]T, 0, len(records))
+		failed := map[*Record]error{}
+		for _, rec := range records {
 			value, err := c.decodeForHandler(rec)
 			if err != nil {
-				return Dead(err) // Work halves the call until this record stands alone
+				failed[rec] = err
+				continue
 			}
-			values[i] = value
+			decoded = append(decoded, rec)
+			values = append(values, value)
 		}
-		return handle(ctx, records, values)
+		call := GroupCallOf(ctx)
+		if err := call.Dead(ctx, failed); err != nil {
+			return err
+		}
+		if storesOffsets := len(call.Keys) > 0; len(decoded) == 0 && len(failed) > 0 && !storesOffsets {
+			return nil
+		}
+		return handle(ctx, decoded, values)
 	}
 }
 

@@ -211,11 +211,21 @@ func (e *UnfinishedError) Error() string {
 type CorruptError = wire.CorruptError
 
 // RemovedError reports that records were removed before a group read them. The group continues after them.
-// It matches protocol.OffsetOutOfRange or protocol.LostSuffix. Its fields are:
-//
-//	Topic, Partition  the partition that was read
-//	From, To          the first removed offset, and the first offset after the range
-//	Lost              true if a crash truncated the log, and the group continues at From;
-//	                  false if retention or a trim removed the records
-//	Err               the broker's error
-type RemovedError = wire.RemovedError
+// It matches protocol.OffsetOutOfRange or protocol.LostSuffix.
+type RemovedError struct {
+	Topic     string
+	Partition uint32
+	From      uint64 // the first removed offset
+	To        uint64 // the first offset after the range
+
+	// Lost is true if a crash truncated the log, and the group continues at From. It is false if retention or a trim
+	// removed the records.
+	Lost bool
+	Err  error // the broker's error
+}
+
+// Error names the range.
+func (e *RemovedError) Error() string { return (*wire.RemovedError)(e).Error() }
+
+// Unwrap returns Err.
+func (e *RemovedError) Unwrap() error { return e.Err }

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/millrace-mq/millrace/client/internal/group"
+	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -51,12 +52,15 @@ func (c *Client) JoinGroup(name string, topics []string, opts ...GroupOption) (*
 	if err != nil {
 		return nil, err
 	}
-	cfg.Drain = c.peer.RequestTimeout
+	cfg.Drain, cfg.Name = c.peer.RequestTimeout, c.peer.Name
+	if cfg.Name == defaultName { // an operator could not tell the members apart
+		cfg.Name = defaultHolder()
+	}
 	return &Group{c: c, cfg: cfg}, nil
 }
 
 // Batches joins the group and yields this member's batches until ctx ends. A batch is what waits in one
-// partition under one owner epoch. It and its records are valid until the next iteration. GroupCredit
+// partition under one owner epoch. It is valid until the next iteration, and its records may be kept. GroupCredit
 // limits how much is read ahead.
 //
 // Asking for the next batch commits, in the background, the records that the loop over
@@ -86,6 +90,9 @@ func (c *Client) JoinGroup(name string, topics []string, opts ...GroupOption) (*
 func (g *Group) Batches(ctx context.Context) iter.Seq2[*GroupBatch, error] {
 	return func(yield func(*GroupBatch, error) bool) {
 		for b, err := range group.Batches(ctx, g.c.peer, &g.cfg, g.enter, g.remove) {
+			if removed, ok := errors.AsType[*wire.RemovedError](err); ok {
+				err = (*RemovedError)(removed)
+			}
 			if !yield((*GroupBatch)(b), err) {
 				return
 			}
@@ -141,8 +148,8 @@ func (g *Group) Commit(ctx context.Context, topic string, partition uint32, offs
 // GroupBatch is a range of records of one partition that this member owns. It holds at most 1 MiB after
 // decompression, or one larger record.
 //
-// Its records are valid until the loop asks for the next batch. Commit, CommitAt, End and Held may also be
-// called later, from any goroutine.
+// Records works until the loop asks for the next batch. Commit, CommitAt, End and Held may also be called later,
+// from any goroutine.
 type GroupBatch group.Batch
 
 func (b *GroupBatch) in() *group.Batch { return (*group.Batch)(b) }
@@ -164,14 +171,14 @@ func (b *GroupBatch) First() uint64 { return b.in().First() }
 // the partition is moving.
 func (b *GroupBatch) End() uint64 { return b.in().End() }
 
-// Held reports whether this member still owns the partition and has not been asked to release it.
+// Held reports whether this member still owns the partition and has not been asked to release it. It is also
+// false while the broker does not answer; see SessionTimeout.
 func (b *GroupBatch) Held() bool { return b.in().Held() }
 
-// Records yields the records in offset order. It ends early if the partition is revoked. If the loop
+// Records yields the records in offset order. It ends early if the batch is no longer Held. If the loop
 // breaks or returns, the current record and the later ones come again. Records continues after the context of
 // Batches has ended, so a loop that must stop promptly checks that context before each record.
-//
-// The records may be collected. They are valid until the loop asks for the next batch.
+// The records may be kept.
 func (b *GroupBatch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range b.in().Records() {

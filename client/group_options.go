@@ -95,6 +95,9 @@ func Instance(name string) GroupOption {
 // it reassigns the partitions. It is 1 s to 30 min in whole milliseconds; the default is 6 s, or 10 s with
 // Instance. A member sends a heartbeat every third of it, and at least every 2 s, whatever its loop does;
 // see MaxHold.
+//
+// After five sixths of it without an answer, or 5 s if that is less, the member hands out no records and ends
+// the context of its handler. It continues once the broker has confirmed its partitions.
 func SessionTimeout(d time.Duration) GroupOption {
 	return func(c *group.Config) error {
 		c.Session = d

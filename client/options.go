@@ -48,11 +48,13 @@ type Hooks struct {
 	Refused func(topic string, partition uint32, err error)
 }
 
+const defaultName = "millrace-go"
+
 // newConfig applies the options to the defaults, and returns all errors together. Routing is on by default, except with
 // a custom Dialer, which may not be able to reach the addresses that a cluster advertises.
 func newConfig(opts []Option) (config, error) {
 	c := config{now: time.Now, Config: wire.Config{
-		Name:           "millrace-go",
+		Name:           defaultName,
 		Dial:           netutil.Dialer{}.DialContext,
 		DialTimeout:    5 * time.Second,
 		RequestTimeout: 10 * time.Second,

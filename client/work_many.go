@@ -20,10 +20,12 @@ const (
 // SetHandler handles several deliveries at once; see Queue.WorkMany.
 type SetHandler func(ctx context.Context, set []*Delivery) error
 
-// SetOptions configures Queue.WorkMany. A zero field has its default.
+// SetOptions configures Queue.WorkMany and Group.WorkMany. A zero field has its default.
 type SetOptions struct {
-	Size        int           // jobs in a set, at most; up to 1,000, and 100 by default
-	Wait        time.Duration // how long a set waits for more jobs after its first; 10 ms by default
+	// Size is the most messages in a set. For a queue it is up to 1,000, and 100 by default. For a group it is up to
+	// 1,000,000, and by default chosen as in Group.Work.
+	Size        int
+	Wait        time.Duration // how long a set waits for more messages after its first; 10 ms by default
 	Concurrency int           // sets at a time; 1 by default
 }
 

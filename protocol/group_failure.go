@@ -12,6 +12,7 @@ const (
 	FailingDamage  = "damage"  // the record cannot be read
 	FailingLetter  = "letter"  // the handler has given up the record, and its dead letter was not stored
 	FailingResume  = "resume"  // the member has no usable offset from the application's store; the error has the remedy
+	FailingRunning = "running" // the call of the handler that begins with the record has not returned for unusually long
 )
 
 // GroupFailing names the records that hold up a member's partitions, for GROUP_ACTIVITY and HEALTH. It replaces the
@@ -34,7 +35,7 @@ type GroupFailure struct {
 	AgeMillis uint64 // since the first failure
 	Error     string // of the last attempt; the broker keeps 256 bytes
 
-	Kind       string // handler, damage, letter (it was not stored) or resume (the member has no usable offset)
+	Kind       string // handler, damage, letter (it was not stored), resume (the member has no usable offset) or running (the call has not returned)
 	SkipTo     uint64 // the offset after the record, or after the damage
 	OwnOffsets bool   // the application stores the offsets, so a seek does not move the member
 }
@@ -53,5 +54,28 @@ type GroupDeadLetter struct {
 	Attempts  uint32
 	AgeMillis uint64 // since the first failure
 	Holder    string // the member's name, for display; the broker keeps 200 bytes
+	Error     string // the broker keeps 1,024 bytes
+}
+
+// MaxGroupLetters bounds the letters of one GROUP_DEAD_LETTERS.
+const MaxGroupLetters = 1000
+
+// GroupDeadLetters is GroupDeadLetter for several records of a partition, whose letters are written together. After an
+// error, some of them may be stored.
+//
+//wire:message label=GROUP_DEAD_LETTERS
+type GroupDeadLetters struct {
+	Partition uint32
+	Group     string
+	Epoch     uint32        // owner epoch; not 0
+	Holder    string        // the member's name, for display; the broker keeps 200 bytes
+	Items     []GroupLetter `wire:"max=MaxGroupLetters"` // 1 to 1,000, in ascending order of offsets
+}
+
+// GroupLetter is a record that a member gives up.
+type GroupLetter struct {
+	Offset    uint64
+	Attempts  uint32
+	AgeMillis uint64 // since the first failure
 	Error     string // the broker keeps 1,024 bytes
 }

@@ -65,6 +65,8 @@ const (
 	OpGroupDeadLetter Opcode = 0x4D
 	OpGroupResume     Opcode = 0x4E
 
+	OpGroupDeadLetters Opcode = 0x3D
+
 	OpQueueSubscribe     Opcode = 0x50
 	OpSettle             Opcode = 0x51
 	OpPeek               Opcode = 0x52

@@ -978,6 +978,52 @@ func (m *GroupDeadLetter) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
+func (m *GroupDeadLetters) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+
+// Decode reads the message from src.
+func (m *GroupDeadLetters) Decode(src []byte) error {
+	r := cursor{b: src}
+	m.decode(&r)
+	return r.done("GROUP_DEAD_LETTERS")
+}
+
+func (m *GroupDeadLetters) appendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	dst = AppendStr(dst, m.Group)
+	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
+	dst = AppendStr(dst, m.Holder)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		dst = binary.BigEndian.AppendUint64(dst, itemI.Offset)
+		dst = binary.BigEndian.AppendUint32(dst, itemI.Attempts)
+		dst = binary.BigEndian.AppendUint64(dst, itemI.AgeMillis)
+		dst = AppendStr(dst, itemI.Error)
+	}
+	return dst
+}
+
+func (m *GroupDeadLetters) decode(r *cursor) {
+	*m = GroupDeadLetters{}
+	m.Partition = r.u32()
+	m.Group = r.str()
+	m.Epoch = r.u32()
+	m.Holder = r.str()
+	if n := r.count(MaxGroupLetters, 22); n > cap(m.Items) {
+		m.Items = make([]GroupLetter, n)
+	} else {
+		m.Items = m.Items[:n]
+	}
+	for i := range m.Items {
+		itemI := &m.Items[i]
+		itemI.Offset = r.u64()
+		itemI.Attempts = r.u32()
+		itemI.AgeMillis = r.u64()
+		itemI.Error = r.str()
+	}
+}
+
+// AppendTo appends the message to dst.
 func (m *GroupResume) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.

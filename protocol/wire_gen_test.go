@@ -94,6 +94,7 @@ func declaredMessages() map[string]message {
 		"GroupDeleted":          new(protocol.GroupDeleted),
 		"GroupFailing":          new(protocol.GroupFailing),
 		"GroupDeadLetter":       new(protocol.GroupDeadLetter),
+		"GroupDeadLetters":      new(protocol.GroupDeadLetters),
 		"GroupResume":           new(protocol.GroupResume),
 		"GroupResumeReply":      new(protocol.GroupResumeReply),
 		"ResumeRecord":          new(protocol.ResumeRecord),
@@ -303,6 +304,7 @@ func FuzzGroupInfo(f *testing.F)             { fuzzMessage(f, "GroupInfo") }
 func FuzzGroupDeleted(f *testing.F)          { fuzzMessage(f, "GroupDeleted") }
 func FuzzGroupFailing(f *testing.F)          { fuzzMessage(f, "GroupFailing") }
 func FuzzGroupDeadLetter(f *testing.F)       { fuzzMessage(f, "GroupDeadLetter") }
+func FuzzGroupDeadLetters(f *testing.F)      { fuzzMessage(f, "GroupDeadLetters") }
 func FuzzGroupResume(f *testing.F)           { fuzzMessage(f, "GroupResume") }
 func FuzzGroupResumeReply(f *testing.F)      { fuzzMessage(f, "GroupResumeReply") }
 func FuzzResumeRecord(f *testing.F)          { fuzzMessage(f, "ResumeRecord") }

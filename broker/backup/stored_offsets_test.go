@@ -248,6 +248,10 @@ func TestOnlyOpenLettersOfRestoredRecordsOutlastATopicRestore(t *testing.T) {
 		sent(t, s.cl, "usage", "new") // at the offset of the third letter
 		l.store(0)
 		defer l.work(t, s.cl, false)()
+		l.requireNew(t)
+		require.Regexp(t, "the topic was restored.*groups seek totals usage/0 --to start", diagnosisOfTotals(t, s.cl))
+		_, err = s.cl.SeekGroup(t.Context(), "totals", "usage", []protocol.OffsetsItem{{Position: protocol.Start}}, false)
+		require.NoError(t, err)
 		l.requireNew(t, "a", "bad", "b", "new")
 	})
 }

@@ -33,6 +33,7 @@ type memberState struct {
 	flags      uint16   // those of assignorFlags
 	connected  bool
 	patient    bool
+	lease      bool // as in Join
 	restored   bool // an OWNER record named it, it has not joined
 	touched    bool // in Group.touched
 }
@@ -60,6 +61,7 @@ type Join struct {
 	Handoff    int64    // ns that replace Config.Patient; 0 = none
 	Assignors  []uint16 // the flags of those that it supports, the preferred one first; none = it does not vote
 	Details    string   // kept for View. A member with details may have no topics
+	Lease      bool     // it may work on its partitions for its session after it was last heard, up to Config.Session
 	Replaces   bool     // it takes its instance name from another member even if Returns is set
 }
 
@@ -106,7 +108,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	m.client, m.patient, m.session, m.handoff = j.Client, j.Patient, j.Session, j.Handoff
 	// The member counts as disconnected until the target is updated, so that it gets no pushes for that. compare then
 	// sends the difference between the result and what the member holds.
-	m.details = j.Details
+	m.details, m.lease = j.Details, j.Lease
 	g.subscribe(m, topics, now)
 	g.renewSession(m, now)
 	g.catchUp(now)
@@ -319,7 +321,7 @@ func (g *Group) Remove(now int64, id uint64) []Event {
 }
 
 // Disconnected reports that a connection has ended. The member has Config.Grace to rejoin, or Config.Static with an
-// instance name. A member that has already joined on another connection is not affected.
+// instance name, and at least the rest of its lease. A member that has already joined on another connection is not affected.
 func (g *Group) Disconnected(now int64, id, connection uint64) []Event {
 	m := g.member(id)
 	if m == nil || !m.connected || m.connection != connection {
@@ -327,6 +329,9 @@ func (g *Group) Disconnected(now int64, id, connection uint64) []Event {
 	}
 	m.connected = false
 	switch {
+	case m.instance == "" && m.lease:
+		// The member may not know of the end, as when a node or a proxy between the two has failed.
+		m.deadline = min(m.deadline, max(now+g.c.Grace, m.heard+g.c.Session))
 	case m.instance == "":
 		m.deadline = min(m.deadline, now+g.c.Grace)
 	case m.session != 0:

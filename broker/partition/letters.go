@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/offset"
 )
 
 // DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
@@ -29,11 +30,11 @@ func (p *Core) DyingEnd() (end uint64) {
 	return end
 }
 
-// StoreGroupLetter stores the dead letter of a record for the group member that owns the partition, and waits for its
-// commit.
+// StoreGroupLetters stores dead letters for the group member that owns the partition, and waits for their commit. m has
+// at least one, and their offsets ascend.
 //
 // Errors: protocol.Fenced; protocol.OffsetOutOfRange; those of the dead-letter topic.
-func (p *Core) StoreGroupLetter(ctx context.Context, m *protocol.GroupDeadLetter) error {
+func (p *Core) StoreGroupLetters(ctx context.Context, m *protocol.GroupDeadLetters) error {
 	log, err := p.partLog.Ready()
 	if err != nil {
 		return err
@@ -42,16 +43,17 @@ func (p *Core) StoreGroupLetter(ctx context.Context, m *protocol.GroupDeadLetter
 	if err := owns(); err != nil {
 		return err
 	}
-	if end := log.Visible().Offset; m.Offset >= end {
+	last := m.Items[len(m.Items)-1].Offset
+	if end := log.Visible().Offset; last >= end {
 		start, epoch := p.partLog.Start(), p.partLog.Epoch()
-		return p.partLog.At(&storage.RangeError{Offset: m.Offset, Start: start, End: end, Epoch: epoch})
+		return p.partLog.At(&storage.RangeError{Offset: last, Start: start, End: end, Epoch: epoch})
 	}
 	return p.letterSender.SendForGroup(ctx, p.rt.DeadLetters, m, owns)
 }
 
 // ResumeGroup answers the group member that owns the partition, and is about to read from an offset of its own.
 //
-// Errors: protocol.Fenced; those of the log and of the dead-letter topic.
+// Errors: protocol.Fenced; those of checkFreshStart, of the log and of the dead-letter topic.
 func (p *Core) ResumeGroup(ctx context.Context, m *protocol.GroupResume) (*protocol.GroupResumeReply, error) {
 	if _, err := p.partLog.Ready(); err != nil {
 		return nil, err
@@ -61,7 +63,34 @@ func (p *Core) ResumeGroup(ctx context.Context, m *protocol.GroupResume) (*proto
 	if err != nil || intact < m.Offset {
 		return reply, err
 	}
+	if m.Offset == 0 {
+		if err := p.checkFreshStart(m.Group); err != nil {
+			return nil, err
+		}
+	}
 	return reply, p.letterSender.ListForGroup(ctx, m, reply)
+}
+
+// checkFreshStart returns protocol.BadRequest if a group that has stored no offset may have handled records of this
+// partition before they were restored. A restored topic has a new ID, so the application finds no offset, and the backup
+// may be older than the group's first commit. A seek lets the group begin.
+func (p *Core) checkFreshStart(group string) error {
+	restored, formerEpochs := p.topic.Restored(p.number)
+	if restored == 0 {
+		return nil
+	}
+	firstNew, err := p.log.SeekTime(restored)
+	if err != nil {
+		return p.partLog.At(err)
+	}
+	start, state := p.partLog.Start(), p.Groups().State(group)
+	hasCommit := state.Committed != offset.None
+	fromBackup := state.Epoch != 0 && state.Epoch <= formerEpochs // a seek of a group without owners has the epoch 0
+	memberRefuses := hasCommit && state.Committed > start
+	if firstNew <= start || hasCommit && !fromBackup || memberRefuses {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: "0 is stored, but the topic was restored"}
 }
 
 // source returns the description of the queue that its dead letters carry, by which the broker later finds the letter

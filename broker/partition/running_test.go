@@ -81,6 +81,8 @@ func (t *runningTopic) FindLetterPage(context.Context, string, *letters.PageQuer
 	return letters.Page{}, nil
 }
 
+func (t *runningTopic) Restored(uint32) (int64, uint32) { return 0, 0 }
+
 func (t *runningTopic) LetterFate(ctx context.Context, _ string, d jobs.Death) (jobs.LetterFate, error) {
 	if err := t.r.outage.Load(); err != nil {
 		return jobs.LetterFate{}, *err

@@ -82,6 +82,9 @@ type Topic interface {
 	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
 	// FindLetterPage calls letters.Receiver.FindPage where the topic with that name, if any, may have the letters.
 	FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error)
+	// Restored returns when partition n came from a backup, in ns since 1970, or 0. No owner epoch in that backup is above
+	// formerEpochs.
+	Restored(n uint32) (at int64, formerEpochs uint32)
 	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
 	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.

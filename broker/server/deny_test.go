@@ -196,7 +196,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(filtersFaults, protocol.OpTxnDescribe, protocol.OpTxnForce) // TestTransactionalIDsHaveRightsOfTheirOwn
 		classify(needsAnAllowedRequest, protocol.OpSettle, protocol.OpGroupHeartbeat, protocol.OpGroupReleased)
 		classify(needsAnAllowedRequest, protocol.OpGroupFailing)
-		classify(byKey, protocol.OpGroupDeadLetter, protocol.OpGroupResume)
+		classify(byKey, protocol.OpGroupDeadLetter, protocol.OpGroupDeadLetters, protocol.OpGroupResume)
 		classify(byKey, protocol.OpScheduleCancelMany, protocol.OpScheduleMoveMany, protocol.OpScheduleCancelJob)
 
 		for _, spec := range protocol.Opcodes {

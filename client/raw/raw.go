@@ -96,12 +96,6 @@ func NoSettleBatching() client.QueueOption {
 	}
 }
 
-// IsDead reports whether a handler's error asks for a dead letter, as those of client.Dead do.
-func IsDead(err error) bool {
-	verb, _, _ := queue.VerdictOf(err)
-	return verb == protocol.SettleDead
-}
-
 // SkipAsCommitted consumes a batch as a transaction does whose commit succeeds, and sends nothing. It is for tests of a
 // member against a scripted broker.
 func SkipAsCommitted(ctx context.Context, b *client.GroupBatch) (consumed bool, err error) {

@@ -1374,7 +1374,7 @@ var Messages = []MessageSpec{
 			{"attempts", "u32", "", "", nil},
 			{"ageMillis", "u64", "", "since the first failure", nil},
 			{"error", "str", "", "of the last attempt; the broker keeps 256 bytes", nil},
-			{"kind", "str", "", "handler, damage, letter (it was not stored) or resume (the member has no usable offset)", nil},
+			{"kind", "str", "", "handler, damage, letter (it was not stored), resume (the member has no usable offset) or running (the call has not returned)", nil},
 			{"skipTo", "u64", "", "the offset after the record, or after the damage", nil},
 			{"ownOffsets", "u8", "bool", "the application stores the offsets, so a seek does not move the member", nil},
 		}},
@@ -1388,6 +1388,18 @@ var Messages = []MessageSpec{
 		{"ageMillis", "u64", "", "since the first failure", nil},
 		{"holder", "str", "", "the member's name, for display; the broker keeps 200 bytes", nil},
 		{"error", "str", "", "the broker keeps 1,024 bytes", nil},
+	}},
+	{"GroupDeadLetters", "GroupDeadLetter for several records of a partition, whose letters are written together. After an error, some of them may be stored", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"group", "str", "", "", nil},
+		{"epoch", "u32", "", "owner epoch; not 0", nil},
+		{"holder", "str", "", "the member's name, for display; the broker keeps 200 bytes", nil},
+		{"items", "list", "", "1 to 1,000, in ascending order of offsets", []MessageField{
+			{"offset", "u64", "", "", nil},
+			{"attempts", "u32", "", "", nil},
+			{"ageMillis", "u64", "", "since the first failure", nil},
+			{"error", "str", "", "the broker keeps 1,024 bytes", nil},
+		}},
 	}},
 	{"GroupResume", "asks what a member must know before it reads the topic in the key from an offset that its application has stored. It is refused with FENCED unless epoch is that of the group's newest OWNER record in the partition", []MessageField{
 		{"partition", "u32", "", "", nil},

@@ -31,6 +31,9 @@ type GroupDetails struct {
 
 	// Skips says that the member does not begin at the start of a partition in which the group has no position.
 	Skips bool `json:"skips,omitempty"`
+
+	// Lease says that the member may work on its partitions until its last heartbeat has run out, even without a connection.
+	Lease bool `json:"lease,omitempty"`
 }
 
 // AddTo puts the details into a join request. That message cannot gain fields, so they travel as JSON in its Client

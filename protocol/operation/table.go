@@ -38,6 +38,7 @@ var Table = []Row{
 	{0x29, "QUEUE_OUTCOMES", Service, 0, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, OutcomesQuery", "OutcomesReply"},
 	{0x30, "SUBSCRIBE", Connection, 0, Read, None, HandleTopic, NoName, Unaudited, ByHandle, Never, 0, "handle, Subscribe", "SubscribeReply, then DELIVER runs; a second response with a status ends it"},
 	{0x31, "UNSUBSCRIBE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Unsubscribe", ""},
+	{0x3D, "GROUP_DEAD_LETTERS", Background, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 10, "key topic, GroupDeadLetters", ""},
 	{0x40, "GROUP_JOIN", Connection, 0, Read, None, Group, Custom, Unaudited, Local, Never, 0, "key group, GroupJoin", "GroupPush, and further ones; a response with a status ends it"},
 	{0x41, "GROUP_HEARTBEAT", Connection, 0, Read, None, Group, NoName, Unaudited, Local, Never, 0, "key group, GroupHeartbeat", ""},
 	{0x42, "GROUP_RELEASED", Connection, 0, Read, None, Group, NoName, Unaudited, Local, Never, 0, "key group, GroupReleased", ""},

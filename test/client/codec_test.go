@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
@@ -127,7 +126,7 @@ func TestTypedGroupHandlerGetsTheOtherRecordsInOrder(t *testing.T) {
 		}
 		g, err := k.c.JoinGroup("g", []string{"t"})
 		require.NoError(t, err)
-		var handled, dead []uint64
+		var handled []uint64
 		typed := seatPlans.GroupHandler(func(_ context.Context, records []*client.Record, values []seatPlan) error {
 			for i, rec := range records {
 				assert.EqualValues(t, rec.Offset, values[i].Seats)
@@ -137,16 +136,12 @@ func TestTypedGroupHandlerGetsTheOtherRecordsInOrder(t *testing.T) {
 		})
 		ctx, stop := context.WithTimeout(within(t), time.Minute)
 		defer stop()
-		require.NoError(t, g.Work(ctx, func(ctx context.Context, records []*client.Record) error {
-			err := typed(ctx, records)
-			if raw.IsDead(err) && len(records) == 1 {
-				dead = append(dead, records[0].Offset)
-				return nil
-			}
-			return err
-		}))
+		require.NoError(t, g.Work(ctx, typed))
 		require.Equal(t, []uint64{0, 2, 3, 5}, handled)
-		require.Equal(t, []uint64{1, 4}, dead)
+		require.EqualValues(t, 2, countLetters(t, k.c))
+
+		var undecodable client.Record
+		require.ErrorContains(t, typed(t.Context(), []*client.Record{&undecodable}), "cannot decode", "outside Work")
 	})
 }
 

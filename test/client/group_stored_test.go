@@ -477,7 +477,7 @@ func TestANewLetterAfterARunOfOldOnesStaysAwayFromTheHandler(t *testing.T) {
 			return s.add(ctx, records)
 		})
 		s.requireCount(t, 1)
-		require.Equal(t, []int{1, 0, 0, 0}, w.takeCalls(), "the old letters share their calls")
+		require.Equal(t, []int{1, 0, 0}, w.takeCalls(), "the old letters share their calls")
 		require.Equal(t, []uint64{oldLetters + 2}, committedOffsets(t, c))
 	})
 }

@@ -34,11 +34,15 @@ type groupWork struct {
 }
 
 func startGroupWork(t *testing.T, g *client.Group, handler client.GroupHandler) *groupWork {
+	return startWorking(t, handler, g.Work)
+}
+
+func startWorking(t *testing.T, handler client.GroupHandler, work func(context.Context, client.GroupHandler) error) *groupWork {
 	w := &groupWork{handled: map[uint32][]uint64{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	result := make(chan error, 1)
 	go func() {
-		result <- g.Work(ctx, func(ctx context.Context, records []*client.Record) error {
+		result <- work(ctx, func(ctx context.Context, records []*client.Record) error {
 			w.mu.Lock()
 			w.calls = append(w.calls, len(records))
 			w.mu.Unlock()

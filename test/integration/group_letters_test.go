@@ -514,3 +514,31 @@ func TestAFailingRecordShowsTheExceptionOfATraceback(t *testing.T) {
 		require.Equal(s, "KeyError: 'ann'", s.groupActivity("totals").Failing[0].Error)
 	})
 }
+
+func TestAGroupsLettersAreWrittenTogether(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
+			large := strings.Repeat("x", 600<<10) // the letters take several appends
+			s.publishValues("a", "1", "bad", large, "2", large, large)
+			g, err := s.cl.JoinGroup("totals", []string{"a"})
+			require.NoError(s, err)
+			ctx, cancel := context.WithTimeout(s.Context(), 20*time.Second)
+			defer cancel()
+			var calls [][]int
+			require.NoError(s, g.WorkMany(ctx, client.SetOptions{Size: 6}, client.Codec[int]{}.GroupHandler(
+				func(_ context.Context, _ []*client.Record, values []int) error {
+					calls = append(calls, values)
+					return nil
+				})))
+			require.Equal(s, [][]int{{1, 2}}, calls)
+			require.Len(s, s.lettersOf("a", jobs.LetterFilter{}), 4)
+
+			positions, err := s.cl.Committed(s.Context(), "totals", "a")
+			require.NoError(s, err)
+			for _, items := range [][]protocol.GroupLetter{nil, {{Offset: 3}, {Offset: 0}}, {{Offset: 0}, {Offset: 0}}} {
+				m := protocol.GroupDeadLetters{Group: "totals", Epoch: positions[0].Epoch, Items: items}
+				require.ErrorIs(s, raw.Of(s.cl).Ask(s.Context(), protocol.OpGroupDeadLetters, "a", &m, nil), protocol.BadRequest)
+			}
+		})
+	}
+}

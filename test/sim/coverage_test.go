@@ -28,6 +28,7 @@ var unused = map[string]string{
 	"operation GROUP_DEAD_LETTER": "it stores its letter as a queue does; integration tests send it to clusters",
 	"operation SCRAM_LIST":        "only the gateway sends it; it is routed like USER_LIST",
 
+	"operation GROUP_DEAD_LETTERS":   "it is GROUP_DEAD_LETTER with a list; integration tests send it to clusters",
 	"operation SCHEDULE_CANCEL_MANY": "it is routed and committed like SCHEDULE_CANCEL",
 	"operation SCHEDULE_MOVE_MANY":   "it is routed and committed like SCHEDULE_MOVE",
 }

@@ -38,6 +38,7 @@ func (k *Membership) Failing(m *protocol.GroupFailing) error {
 				Topic: it.Topic, Partition: it.Partition, Offset: it.Offset, Attempts: it.Attempts,
 				Since: now.Add(-age).Truncate(time.Second), Error: strings.Clone(text),
 				Kind: knownKind(it.Kind), SkipTo: it.SkipTo, OwnOffsets: it.OwnOffsets,
+				Member: k.client, Host: k.options.Host,
 			}})
 		}
 		if g.failing == nil {
@@ -50,7 +51,7 @@ func (k *Membership) Failing(m *protocol.GroupFailing) error {
 
 // knownKind returns the constant for a reported kind of failure, so that no text of the member is kept.
 func knownKind(reported string) string {
-	for _, kind := range []string{protocol.FailingDamage, protocol.FailingLetter, protocol.FailingResume} {
+	for _, kind := range []string{protocol.FailingDamage, protocol.FailingLetter, protocol.FailingResume, protocol.FailingRunning} {
 		if kind == reported {
 			return kind
 		}

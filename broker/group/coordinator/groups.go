@@ -473,6 +473,7 @@ type Membership struct {
 	member  uint64
 	number  uint64 // of the JOIN; unique, and the machine's id for the connection
 	flags   uint16 // of the JOIN
+	client  string // the member's display name
 	options MemberOptions
 	times   protocol.GroupPush // the timeouts that every push repeats
 
@@ -599,12 +600,12 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		}
 	}
 	// Register the membership, and let the group's state machine admit the member.
-	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, options: o, times: s.timesOf(m)}
+	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, client: details.Client, options: o, times: s.timesOf(m)}
 	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
 	g.members[k.number] = k
 	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff), Assignors: details.Assignors,
 		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags,
-		Details: kept, Replaces: details.Replaces})
+		Details: kept, Replaces: details.Replaces, Lease: details.Lease})
 	if err != nil {
 		delete(g.members, k.number)
 		return nil, none, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/partition/log/logread"
@@ -21,11 +22,11 @@ const (
 	maxHolder = 200
 )
 
-// SendForGroup stores the dead letter of a record that a consumer group has given up, unless that letter is waiting
-// already. The caller has checked that the offset is visible. owns fails if the member has lost the partition.
+// SendForGroup stores the dead letters of records that a consumer group has given up, except those that are waiting
+// already. The caller has checked that the offsets ascend and are visible. owns fails if the member has lost the partition.
 //
-// Durability: the letter is committed.
-func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.GroupDeadLetter, owns func() error) error {
+// Durability: the letters are committed.
+func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.GroupDeadLetters, owns func() error) error {
 	topic := s.log.Topic.Name()
 	target := settingrules.DefaultDeadLetter(topic)
 	if target == protocol.NoDeadLetter {
@@ -57,12 +58,15 @@ func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.Gro
 	}
 	defer release()
 	sender := queueSender{s, s.sourceOf(m.Group), to}
-	dying := dyingOf(m, s.log.Node.Now())
-	if found, err := sender.findRecent(ctx, dying, end); found || err != nil {
-		return err
+	dying, err := sender.withoutRecent(ctx, dyingOf(m, s.log.Node.Now()), end)
+	for err == nil && len(dying) > 0 {
+		var done []queue.Dying
+		done, err = sender.send(ctx, dying, false)
+		dying = dying[len(done):]
+		if err == nil && len(done) == 0 { // a former leader has sent some of them meanwhile
+			dying, err = sender.withoutRecent(ctx, dying, end)
+		}
 	}
-	// If send stores nothing without an error, it has found the letter that a former leader sent.
-	_, err = sender.send(ctx, []queue.Dying{dying}, false)
 	return err
 }
 
@@ -70,31 +74,39 @@ func (s *Sender) sourceOf(group string) LetterSource {
 	return LetterSource{Topic: s.log.Topic.Name(), Partition: s.log.Number, Group: []byte(group)}
 }
 
-// dyingOf describes a group's record as a queue describes a job that its worker has rejected.
-func dyingOf(m *protocol.GroupDeadLetter, now int64) queue.Dying {
-	age := time.Duration(min(m.AgeMillis, uint64(now/int64(time.Millisecond)))) * time.Millisecond
-	return queue.Dying{
-		Offset:        m.Offset,
-		Attempts:      uint16(min(m.Attempts, math.MaxUint16)),
-		Reason:        queue.ClipReason(queue.ReasonRejected+m.Error, protocol.MaxReason),
-		Holder:        display.Clip(m.Holder, maxHolder),
-		FirstDelivery: now - int64(age),
-		LastDelivery:  now,
+// dyingOf describes a group's records as a queue describes jobs that its worker has rejected.
+func dyingOf(m *protocol.GroupDeadLetters, now int64) []queue.Dying {
+	holder := display.Clip(m.Holder, maxHolder)
+	list := make([]queue.Dying, len(m.Items))
+	for i, it := range m.Items {
+		age := time.Duration(min(it.AgeMillis, uint64(now/int64(time.Millisecond)))) * time.Millisecond
+		list[i] = queue.Dying{
+			Offset:        it.Offset,
+			Attempts:      uint16(min(it.Attempts, math.MaxUint16)),
+			Reason:        queue.ClipReason(queue.ReasonRejected+it.Error, protocol.MaxReason),
+			Holder:        holder,
+			FirstDelivery: now - int64(age),
+			LastDelivery:  now,
+		}
 	}
+	return list
 }
 
-// findRecent reports whether the letter of a group's record is waiting among the letters just before end. It sets the
-// source's Since to the record's time.
-func (s *queueSender) findRecent(ctx context.Context, d queue.Dying, end uint64) (found bool, err error) {
+// withoutRecent deletes the records whose letters are waiting just before end, or after it. It sets the source's Since
+// to the time of the first record.
+func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, end uint64) ([]queue.Dying, error) {
 	r := s.log.Storage.FrameReader()
 	defer r.Close()
-	record, _, err := logread.Record(r, d.Offset)
-	if err != nil {
-		return false, nil // compose decides what the error means
+	for i := range dying {
+		record, _, err := logread.Record(r, dying[i].Offset)
+		if err != nil {
+			continue // compose decides what the error means
+		}
+		s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
+		target := Partition(s.source.Partition, s.to.Partitions())
+		query := LetterQuery{Source: s.source, Offsets: offsetsOf(dying[i:]), From: end - min(end, repeatWindow), Newest: true}
+		found, err := s.to.Find(ctx, target, &query)
+		return slices.DeleteFunc(dying, func(d queue.Dying) bool { return slices.Contains(found, d.Offset) }), err
 	}
-	s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
-	target := Partition(s.source.Partition, s.to.Partitions())
-	query := LetterQuery{Source: s.source, Offsets: []uint64{d.Offset}, From: end - min(end, repeatWindow), Newest: true}
-	have, err := s.to.Find(ctx, target, &query)
-	return len(have) > 0, err
+	return dying, nil
 }

@@ -44,7 +44,7 @@ func TestLettersAreNotListedWhileOneWaitsForItsTopic(t *testing.T) {
 		require.ErrorIs(t, list(ctx), context.DeadlineExceeded)
 	}
 	owns := func() error { return nil }
-	require.ErrorIs(t, s.SendForGroup(t.Context(), NewMover(steadyTime), &protocol.GroupDeadLetter{Group: "g"}, owns), errInterrupted)
+	require.ErrorIs(t, s.SendForGroup(t.Context(), NewMover(steadyTime), &protocol.GroupDeadLetters{Group: "g"}, owns), errInterrupted)
 	require.NoError(t, list(t.Context()))
 }
 

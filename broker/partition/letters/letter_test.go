@@ -58,7 +58,7 @@ func TestAMarkHoldsInItsTopicAndPartitionOnly(t *testing.T) {
 
 func TestAGroupsLongErrorStaysARejection(t *testing.T) {
 	text := strings.Repeat("x", protocol.MaxReason) + "\n  ^\nTypeError: no total\n    at f"
-	reason := dyingOf(&protocol.GroupDeadLetter{Error: text}, 0).Reason
+	reason := dyingOf(&protocol.GroupDeadLetters{Items: []protocol.GroupLetter{{Error: text}}}, 0)[0].Reason
 	require.Regexp(t, "^rejected: TypeError: no total\n", reason)
 	require.LessOrEqual(t, len(reason), protocol.MaxReason)
 }

@@ -106,8 +106,8 @@ func (r *Receiver) FindPage(ctx context.Context, q *PageQuery) (page Page, err e
 			return true
 		}
 		left -= logread.SearchCost(letter)
-		offset, mine := origins.offset(letter)
-		if !mine || offset < q.First {
+		offset, mine := q.Source.Offset(letter.Headers)
+		if !mine || offset < q.First || !origins.genuine(letter) {
 			return false
 		}
 		died, _ := deadAt(letter.Headers) // a letter without a time is older than any record

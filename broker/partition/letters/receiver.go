@@ -44,7 +44,7 @@ type LetterQuery struct {
 	Offsets []uint64 // of the messages, in the source partition
 	From    uint64   // where the search starts in the dead-letter partition
 
-	// Newest limits the search to the last logread.SearchBytes of the partition, and ends it at the first find.
+	// Newest limits the search to the last logread.SearchBytes of the partition, and ends it when all are found.
 	Newest bool `json:",omitempty"`
 
 	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
@@ -70,10 +70,11 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 	origins := originReader{source: &q.Source, frames: log.FrameReader()}
 	defer origins.frames.Close()
 	match := func(letter *protocol.Record) bool {
-		if offset, mine := origins.offset(letter); mine && wanted[offset] && !r.predates(q, offset, letter) {
+		offset, mine := q.Source.Offset(letter.Headers)
+		if mine && wanted[offset] && origins.genuine(letter) && !r.predates(q, offset, letter) {
 			found, wanted[offset] = append(found, offset), false
 		}
-		return len(found) > 0
+		return len(found) == len(wanted)
 	}
 	if q.Newest {
 		err = logread.ScanNewestRecords(ctx, log, logread.Range{From: q.From, To: end}, match)
@@ -90,16 +91,15 @@ type originReader struct {
 	err    error // the first; it voids the search
 }
 
-// offset is LetterSource.Offset for a stored letter. A group leaves out the records that have letters, and whoever may
-// write to this topic can publish any headers. So a group's letter must also have the broker's mark.
-func (o *originReader) offset(letter *protocol.Record) (offset uint64, mine bool) {
-	offset, mine = o.source.Offset(letter.Headers)
-	if !mine || !o.source.isGroup() {
-		return offset, mine
+// genuine reports whether a letter whose headers name the source counts. A group leaves out the records that have
+// letters, and whoever may write to this topic can publish any headers. So a group's letter must have the broker's mark.
+func (o *originReader) genuine(letter *protocol.Record) bool {
+	if !o.source.isGroup() {
+		return true
 	}
 	frame, err := o.frames.Excerpt(letter.Offset)
 	o.err = cmp.Or(o.err, err)
-	return offset, err == nil && frame.IsGroupLetter()
+	return err == nil && frame.IsGroupLetter()
 }
 
 // committed returns the log and its written end, once that is committed.

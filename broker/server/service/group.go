@@ -168,14 +168,30 @@ var _ = serve(protocol.OpSeek, func(c *call, m *protocol.Seek) (Reply, error) {
 	return Counted{&protocol.SeekReply{Items: items}, len(items)}, nil
 })
 
-// GROUP_DEAD_LETTER needs no right on the dead-letter topic. As for a queue, the broker writes the letter itself.
 var _ = serve(protocol.OpGroupDeadLetter, func(c *call, m *protocol.GroupDeadLetter) (Reply, error) {
+	letter := protocol.GroupLetter{Offset: m.Offset, Attempts: m.Attempts, AgeMillis: m.AgeMillis, Error: m.Error}
+	return storeGroupLetters(c, &protocol.GroupDeadLetters{
+		Partition: m.Partition, Group: m.Group, Epoch: m.Epoch, Holder: m.Holder, Items: []protocol.GroupLetter{letter},
+	})
+})
+
+var _ = serve(protocol.OpGroupDeadLetters, storeGroupLetters)
+
+// storeGroupLetters needs no right on the dead-letter topic. As for a queue, the broker writes the letters itself.
+func storeGroupLetters(c *call, m *protocol.GroupDeadLetters) (Reply, error) {
 	p, err := c.ownedPartition(m.Partition, m.Group, m.Epoch)
 	if err != nil {
 		return nil, err
 	}
-	return nil, Interrupted(c.ctx, p.StoreGroupLetter(c.ctx, m))
-})
+	valid := len(m.Items) > 0
+	for i := 1; i < len(m.Items); i++ {
+		valid = valid && m.Items[i-1].Offset < m.Items[i].Offset
+	}
+	if !valid {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "GROUP_DEAD_LETTERS needs offsets in ascending order"}
+	}
+	return nil, Interrupted(c.ctx, p.StoreGroupLetters(c.ctx, m))
+}
 
 // resumeTimeout ends a GROUP_RESUME before its client gives up, so that a partition without a leader is named.
 const resumeTimeout = 5 * time.Second

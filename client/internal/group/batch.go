@@ -21,7 +21,7 @@ import (
 
 // Batch is a range of records of one partition that the loop is processing. See client.GroupBatch.
 //
-// Ownership: the loop's, and valid until it asks for the next one.
+// Ownership: the loop's, until it asks for the next one. Its records stay valid.
 type Batch struct {
 	// immutable
 	claim *claim
@@ -44,8 +44,8 @@ type Batch struct {
 
 	explicitOnly bool // owned by the loop: a transaction was attempted, so only explicit commits count
 
-	plain  protocol.Frame // the last frame that was decompressed; a remainder begins with it
-	buffer []byte         // holds the decompressed frames, of which plain is the last
+	plain    protocol.Frame // the last frame that was decompressed; a remainder begins with it
+	bookmark *bookmark      // used by Work; nil = none
 }
 
 // part is a piece in a batch.
@@ -79,9 +79,6 @@ func (b *Batch) drop() {
 	clear(b.parts)
 }
 
-// maxKeptBuffer limits the buffer for decompressed frames that a member keeps between batches, in bytes.
-const maxKeptBuffer = 8 << 20
-
 // Topic is the batch's topic.
 func (b *Batch) Topic() string { return b.claim.topic }
 
@@ -97,8 +94,11 @@ func (b *Batch) First() uint64 { return b.first }
 // End is one past the last offset of the batch.
 func (b *Batch) End() uint64 { return b.end.Load() }
 
-// Held reports whether the member still owns the partition and has not started to give it up.
-func (b *Batch) Held() bool { return !b.claim.quit.Load() }
+// offsets counts the offsets of the batch, some of which may have no record.
+func (b *Batch) offsets() int { return int(b.End() - b.first) }
+
+// Held reports whether the member certainly still owns the partition, and has not started to give it up.
+func (b *Batch) Held() bool { return !b.claim.quit.Load() && !b.claim.m.lapsed.Load() }
 
 // Commit commits the end of the batch.
 func (b *Batch) Commit(ctx context.Context) error { return b.claim.commit(ctx, b.end.Load()) }
@@ -112,13 +112,12 @@ func (b *Batch) CommitAt(ctx context.Context, offset uint64) error {
 	return b.claim.commit(ctx, offset)
 }
 
-// Records iterates over the records. If the partition is revoked or lost, the iteration stops before the next record,
+// Records iterates over the records. If the batch is no longer Held, the iteration stops before the next record,
 // and the batch ends there. A record counts as handled once the loop asks for the next, so not if the loop breaks.
 func (b *Batch) Records() iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
 		b.taken = true
 		c := b.claim
-		yielded := 0
 		for f := range b.frames {
 			if base, _ := f.Span(); base >= b.end.Load() {
 				break
@@ -126,7 +125,7 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 			lane := wire.LaneIn(f)
 			it := protocol.Records(b.decompressed(f))
 			for {
-				rec := c.m.records.at(yielded)
+				rec := c.m.records.spare()
 				if !it.NextInto(&rec.Record) || rec.Offset >= b.end.Load() {
 					break
 				}
@@ -135,12 +134,13 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 					continue
 				}
 				c.m.noteStep()
-				if c.quit.Load() {
-					b.end.Store(max(rec.Offset, b.first))
+				if !b.Held() {
+					cut := max(rec.Offset, b.first)
+					b.spare += b.end.Swap(cut) - cut // they come again if the member keeps the partition
 					return
 				}
 				rec.Topic, rec.Partition, rec.Lane = c.topic, c.partition, lane
-				yielded++
+				c.m.records.keep()
 				if !yield(rec) {
 					return
 				}
@@ -157,22 +157,18 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 	}
 }
 
-// decompressed returns the frame f, decompressed if necessary. Each frame is appended to the batch's buffer instead of
-// replacing the last, because the loop may keep the bytes of records until the batch ends. The last result is reused if
-// the same frame is asked for again.
+// decompressed returns the frame f, decompressed if necessary. The last result is reused if the same frame is asked for
+// again. Each gets new memory, because the application may keep its records.
 func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 	if !f.Compressed() {
 		return f
 	}
 	if b.plain == nil || b.plain.Header().Offset() != f.Header().Offset() {
-		if len(b.buffer) > maxKeptBuffer { // the loop iterates over the batch again and again
-			b.buffer = nil
-		}
-		longer, err := protocol.AppendDecompressed(b.buffer, f)
+		plain, err := protocol.AppendDecompressed(nil, f)
 		if err != nil {
 			return f // the iterator reports the error
 		}
-		b.buffer, b.plain = longer, longer[len(b.buffer):]
+		b.plain = plain
 	}
 	return b.plain
 }
@@ -191,9 +187,11 @@ func (b *Batch) remainder(offset uint64) *Batch {
 	r := &Batch{claim: b.claim, sub: b.sub, first: offset, limit: b.limit}
 	r.parts, r.size = b.parts[used:], b.size-usedBytes
 	r.end.Store(b.end.Load() + b.spare)
-	if r.beginsWith(b.plain) { // it keeps only that frame, so that the buffer does not grow with each remainder
-		r.buffer = append(b.buffer[:0], b.plain...)
-		r.plain, b.buffer = r.buffer, nil
+	if r.beginsWith(b.plain) {
+		r.plain = b.plain
+	}
+	if b.bookmark != nil && b.bookmark.offset == offset {
+		r.bookmark = b.bookmark
 	}
 	b.parts, b.size = b.parts[:used:used], usedBytes
 	return r
@@ -272,9 +270,6 @@ func (m *Member) awaitAvailable(ctx context.Context, limit time.Duration) {
 // Errors: those of gather.
 func (m *Member) beginBatch(b *Batch) error {
 	m.batch = b
-	if b.buffer == nil { // it borrows the member's buffer for decompression until releaseBatch
-		b.buffer, m.buffer = m.buffer, nil
-	}
 	if !b.empty() { // a remainder may have a reduced limit, which must end with it
 		return nil
 	}
@@ -321,7 +316,9 @@ func (m *Member) ended() error {
 // records, the remainder of the last batch, and then an empty batch for gather to fill. The caller holds mu.
 func (m *Member) popFrom(c *claim) (b *Batch, fault error) {
 	switch {
-	case c.phase != held || c.loadDue:
+	case c.phase != held || c.loadDue || c.startPending:
+		return nil, nil
+	case !m.leased(): // the partition may have another owner by now
 		return nil, nil
 	case c.rewinds:
 		// A transaction was aborted, so its records must be requested again.
@@ -565,7 +562,7 @@ func (m *Member) finish() error {
 	}
 	abandoned := c.phase >= settling // the partition was given up or lost before the loop finished the batch
 	m.mu.Unlock()
-	if untouched && !m.warned && !b.explicitOnly {
+	if untouched && !m.warned && !b.explicitOnly && b.Held() {
 		m.warned = true
 		m.peer.Log.Warn("the loop finished no record of a batch, so the batch is not committed and comes again; iterate over its Records without a break, or Commit it to skip it",
 			"group", m.cfg.Group, "partition", c.name(), "from", b.first, "to", end)
@@ -610,17 +607,18 @@ func (m *Member) free(b *Batch) {
 	m.mu.Unlock()
 	b.drop()
 	c.spareParts = b.parts[:0]
-	m.peer.Poison.Release(b.buffer)
-	if b.buffer != nil && cap(b.buffer) <= maxKeptBuffer {
-		m.buffer = b.buffer[:0]
-	}
-	b.parts, b.plain, b.buffer = nil, nil, nil
-	if grant > 0 && conn != nil {
-		var h protocol.Header
-		h.PutCredit(sub, uint32(min(grant, 1<<31)))
-		conn.Post(h[:])
-	}
+	b.parts, b.plain, b.bookmark = nil, nil, nil
+	postCredit(conn, sub, grant)
 	if batchAwaited {
 		concurrent.Wake(m.wake)
+	}
+}
+
+// postCredit lets the broker send that many more bytes of a subscription. conn may be nil.
+func postCredit(conn *wire.Conn, sub uint32, bytes int64) {
+	if bytes > 0 && conn != nil {
+		var h protocol.Header
+		h.PutCredit(sub, uint32(min(bytes, 1<<31)))
+		conn.Post(h[:])
 	}
 }

@@ -59,3 +59,55 @@ func (s *callSize) estimateOverhead(records int, took time.Duration) {
 	s.overhead = min(s.overhead, took, s.lastTook)
 	s.lastRecords, s.lastTook = records, took
 }
+
+// The number of full calls that must succeed before a sizeCeiling doubles.
+const (
+	minCeilingPatience = 4
+	maxCeilingPatience = 256
+)
+
+// sizeCeiling keeps calls below a size that has failed, because the handler's target may refuse large requests. It
+// tries twice the size now and then, and less often each time that fails. The zero value sets no limit.
+type sizeCeiling struct {
+	limit    int  // 0 = none
+	patience int  // full calls between two raises
+	full     int  // those that have succeeded since the last change
+	raised   bool // no full call has succeeded since limit was doubled
+	outage   bool // a single record has failed, and no call has succeeded since
+}
+
+// apply returns the size of a call that would otherwise have that many records.
+func (s *sizeCeiling) apply(records int) int {
+	if s.limit == 0 {
+		return records
+	}
+	return min(records, s.limit)
+}
+
+// fail takes in a call that has failed. If even a single record fails, the size was not the cause.
+func (s *sizeCeiling) fail(records int) {
+	if records <= 1 || s.outage {
+		*s = sizeCeiling{outage: true}
+		return
+	}
+	patience := s.patience
+	if s.raised {
+		patience *= 2
+	}
+	*s = sizeCeiling{limit: (records + 1) / 2, patience: min(max(patience, minCeilingPatience), maxCeilingPatience)}
+}
+
+// succeed takes in a call that has succeeded.
+func (s *sizeCeiling) succeed(records int) {
+	s.outage = false
+	if s.limit == 0 || records < s.limit {
+		return
+	}
+	if s.raised { // what failed before works now, so the limit grows with each call
+		s.patience = 1
+	}
+	s.full, s.raised = s.full+1, false
+	if s.full >= s.patience {
+		s.limit, s.full, s.raised = 2*s.limit, 0, true
+	}
+}

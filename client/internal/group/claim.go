@@ -47,6 +47,8 @@ type claim struct {
 	inquiry    *inquiry            // about a loaded offset, until the loop has taken the answer; nil = none
 	letters    []uint64            // the group's dead letters that Work has yet to pass, ascending
 
+	refusedLetters int // owned by the loop: the requests for letters that have failed in a row
+
 	// guarded by the member's mu
 	phase        phase
 	from         protocol.Position // where to start, until started is set
@@ -68,6 +70,8 @@ type claim struct {
 	loadDue      bool  // the loop must call Config.Load before it takes more
 	wouldRepeat  bool  // Config.Load has returned 0, although the group has committed records that the log still has
 	heldUp       bool  // Work takes its records late, while it may take those of other claims
+	startPending bool  // the initial position is not committed yet, so the loop gets no records
+	handOverBy   int64 // when a call that still has the revoked claim is cancelled; 0 = the coordinator has not asked
 	closed       bool  // the member ended while it had the claim
 
 	// guarded by the member's mu. The loop gets fault, rest and pieces in this order, which is log order.
@@ -414,6 +418,8 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 		// The start of the log is the same for every owner, but with Config.Load it replaces the group's commit.
 		if (m.cfg.From.Kind != protocol.PositionStart || m.cfg.Load != nil) && c.phase == held {
 			m.enqueue(c, reply.Start, nil)
+			// Otherwise the next owner would begin later, and skip the records that this one has not finished.
+			c.startPending = m.cfg.From.Kind != protocol.PositionStart
 		}
 	}
 	// The broker may start later than requested, if an earlier owner's transaction has committed the records in

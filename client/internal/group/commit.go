@@ -346,6 +346,10 @@ func (m *Member) completeItem(c *claim, r *commitRequest, item int, waiting []ch
 		m.peer.Log.Warn("commit refused", "group", m.cfg.Group, "partition", c.name(), "offset", r.msg.Items[item].Committed, "err", cause)
 		tell(cause)
 	}
+	if c.startPending {
+		c.startPending = false
+		concurrent.Wake(m.available)
+	}
 	return false
 }
 

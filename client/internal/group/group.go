@@ -17,12 +17,14 @@ import (
 type Config struct {
 	Group       string
 	Topics      []string
+	Name        string              // of the member, for display
 	From        protocol.Position   // start of partitions without a committed offset
 	Instance    string              // static membership; empty = none
 	Patient     bool                // the coordinator waits for the member to release a partition
 	Manual      bool                // no automatic commits
 	Credit      int                 // bytes that the broker may send ahead
 	commitPause time.Duration       // between automatic commits
+	hasHandler  bool                // it is a member of Work, whose calls go on without a connection while the lease lasts
 	Drain       time.Duration       // time limit for leaving
 	Session     time.Duration       // requested session timeout; 0 = the broker's default
 	Hold        time.Duration       // how long the loop may hold a batch without progress; 0 = forever

@@ -107,6 +107,9 @@ func (m *Member) askToResume(topic string, msg *protocol.GroupResume) (protocol.
 func (m *Member) conclude(c *claim) (offset uint64, err error) {
 	q := c.inquiry
 	c.inquiry = nil
+	if restored := q.offset == 0 && errors.Is(q.err, protocol.BadRequest); restored {
+		return 0, m.refuseZero(c, "the topic was restored")
+	}
 	if q.err != nil {
 		reason := fmt.Sprintf("the broker cannot say which records are dead letters: %v", q.err)
 		return 0, &refusal{offset: q.offset, reason: reason}
@@ -118,11 +121,9 @@ func (m *Member) conclude(c *claim) (offset uint64, err error) {
 		queue.VisibleLog(m.peer).Warn("millrace: records that have dead letters of the group are left out",
 			"group", m.cfg.Group, "partition", c.name(), "records", n, "first_offsets", q.letters[:min(n, maxLoggedLetters)])
 	}
-	_, letterArrived := slices.BinarySearch(q.letters, c.trouble.offset)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// Reading begins again if what was read ahead may be of another log, or if its first record has a letter after all.
-	c.unplaced = c.unplaced || c.view != q.view || c.trouble.letterInDoubt && letterArrived
+	c.unplaced = c.unplaced || c.view != q.view // what was read ahead may be of another log
 	c.view, c.letters, c.trouble.letterInDoubt = q.view, q.letters, false
 	return q.offset, nil
 }
@@ -151,47 +152,14 @@ func (m *Member) leaveUnknownLog(c *claim, conn *wire.Conn, epoch uint32) bool {
 	return true
 }
 
-// addLetter notes a dead letter that was stored since the inquiry.
-func (c *claim) addLetter(offset uint64) {
-	if i, known := slices.BinarySearch(c.letters, offset); !known {
-		c.letters = slices.Insert(c.letters, i, offset)
+// request makes one attempt on the member's connection, and returns that with the response.
+func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, args []byte) (*wire.Conn, []byte, error) {
+	m.mu.Lock()
+	conn := m.sendConn
+	m.mu.Unlock()
+	if conn == nil {
+		return nil, nil, wire.ErrDisconnected
 	}
-}
-
-// lettersInARow counts the adjacent dead letters from offset on, up to maxCallRecords.
-func (c *claim) lettersInARow(offset uint64) (n int) {
-	first, _ := slices.BinarySearch(c.letters, offset)
-	for _, letter := range c.letters[first:] {
-		if letter != offset+uint64(n) || n == maxCallRecords {
-			break
-		}
-		n++
-	}
-	return n
-}
-
-// omitLetters takes the dead letters out of the call's records from number first on, which are those of a claim.
-//
-// If all are letters, the stored offset must still pass them, or the group would seem further than its database is.
-// That takes a call of their own without records, for which the first letter stays as a placeholder. If the call has
-// other records already, postponed is true.
-func (w *worker) omitLetters(c *claim, first int) (postponed bool) {
-	if len(c.letters) == 0 || w.records == first {
-		return false
-	}
-	records := w.m.records.places[first:w.records]
-	passed, _ := slices.BinarySearch(c.letters, records[0].Offset)
-	c.letters = c.letters[passed:]
-	kept := 0
-	for i, r := range records {
-		if _, isLetter := slices.BinarySearch(c.letters, r.Offset); !isLetter {
-			records[kept], records[i] = r, records[kept] // the store keeps each of its places
-			kept++
-		}
-	}
-	w.records = first + kept
-	if w.records == 0 {
-		w.records, c.trouble.lettered = 1, records[0].Offset+1
-	}
-	return w.records == first
+	payload, _, err := conn.Start(wire.NewCall(), op, 0, key, args).Wait(ctx)
+	return conn, payload, err
 }

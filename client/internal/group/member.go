@@ -18,7 +18,7 @@ import (
 
 const (
 	firstHeartbeat = 2 * time.Second
-	firstSession   = 6 * time.Second
+	defaultSession = 6 * time.Second
 )
 
 var (
@@ -47,6 +47,12 @@ type Member struct {
 	available chan struct{} // capacity 1: wakes take
 	done      chan struct{} // closed when run returns
 
+	leaseTimer *time.Timer // immutable; runs endLease
+
+	// atomic, published with mu held
+	leaseEnd atomic.Int64 // see lease.go
+	lapsed   atomic.Bool  // the lease has ended, for a loop that cannot afford to read the clock for each record
+
 	// atomic, published by the loop
 	busy    atomic.Bool // the loop has a batch
 	stepped atomic.Bool // the loop has taken a record or a batch since the last checkStuck
@@ -61,6 +67,7 @@ type Member struct {
 	joined      bool   // that JOIN was accepted, and the membership has not ended
 	everJoined  bool   // some JOIN was accepted
 	node        uint64 // id of the node whose data the claims refer to; 0 = not yet known
+	joinSent    int64  // when the newest GROUP_JOIN was sent
 	joinAt      int64  // when to join, if not joined
 	times       protocol.GroupPush
 	heartbeatAt int64                  // next heartbeat
@@ -70,7 +77,6 @@ type Member struct {
 
 	// owned by the loop
 	batch     *Batch // the current batch; nil = none
-	buffer    []byte // for the decompressed frames of the next batch
 	records   recordStore
 	skipped   *claim              // claim whose damage was just reported to the loop; nil = none
 	skippedTo uint64              // end of that damage
@@ -86,8 +92,9 @@ type Member struct {
 	claims          map[topicPartition]*claim
 	batchClaims     []*claim                // those of the current batch or call
 	cancelCall      context.CancelCauseFunc // ends the context of the running handler; nil = none
-	order           []*claim                // the values of claims, in order of assignment
-	turn            int                     // round-robin position in order
+	call            runningCall
+	order           []*claim // the values of claims, in order of assignment
+	turn            int      // round-robin position in order
 	bySub           map[uint32]*claim
 	handles         map[topicPartition]uint32 // open handles on sendConn
 	offsetEpochs    map[topicPartition]uint32 // the last epoch under which a transactional producer got an offset to commit
@@ -140,8 +147,9 @@ func start(peer *wire.Peer, cfg *Config) *Member {
 	m.idle.L = &m.mu
 	m.loads, m.beyondEnd = newPacer(), make(map[string]*refusal)
 	m.inquiries = make(chan struct{}, maxInquiries)
-	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(firstSession.Milliseconds())
+	m.times.HeartbeatMillis, m.times.SessionMillis = uint32(firstHeartbeat.Milliseconds()), uint32(defaultSession.Milliseconds())
 	m.life, m.end = context.WithCancel(peer.Life)
+	m.leaseTimer = time.AfterFunc(math.MaxInt64, m.endLease)
 	go m.run()
 	return m
 }
@@ -152,20 +160,30 @@ func (m *Member) now() int64 { return m.peer.Now() }
 // passed, and waits for run to return. A batch during which the application left the loop is not finished.
 func (m *Member) shutdown() {
 	m.releaseBatch()
+	m.beginLeaving()
 	m.mu.Lock()
-	m.leaving = true
-	for _, c := range m.order {
-		m.revoke(c)
-	}
 	idle := m.sendConn == nil && m.dirty.Len() == 0 && !m.hooksRunning
 	m.mu.Unlock()
 	if idle {
 		m.end() // nothing is left to send: interrupt a dial or a backoff
 	}
 	defer time.AfterFunc(m.cfg.Drain, m.end).Stop()
-	concurrent.Wake(m.wake)
 	<-m.done
 	m.end()
+}
+
+// beginLeaving gives up all partitions, without waiting for the loop. It returns false if the member was leaving already.
+func (m *Member) beginLeaving() (first bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	first, m.leaving = !m.leaving, true
+	for _, c := range m.order {
+		m.revoke(c)
+	}
+	if first {
+		concurrent.Wake(m.wake)
+	}
+	return first
 }
 
 // run is the member's goroutine. It connects, handles what has arrived and does the periodic work of step, until the
@@ -321,6 +339,7 @@ func (m *Member) close() {
 		reason = wire.ErrClosed
 	}
 	m.closed = true
+	m.leaseTimer.Stop()
 	var notRevoked []*claim // claims that were not passed to the Revoking hook
 	for _, c := range m.order {
 		if !c.revokeQueued {
@@ -399,6 +418,9 @@ func (m *Member) drainAll() {
 // handleData queues received data on its partition for the loop. Data for a partition that is no longer read is
 // dropped. A broker that sends far more than its credit would exhaust memory, so the member then drops the connection.
 func (m *Member) handleData(p *wire.Piece) {
+	// The application may keep the records. Without a copy, each would keep a whole read buffer that other partitions
+	// have filled.
+	p.Detach()
 	m.mu.Lock()
 	c := m.bySub[p.Sub]
 	if c == nil || c.phase != held || len(p.Data) == 0 {
@@ -416,9 +438,6 @@ func (m *Member) handleData(p *wire.Piece) {
 	}
 	c.unread += n
 	c.behind = !p.Last || p.Flags&(protocol.DeliverEnd|protocol.DeliverDone) == 0
-	if c.heldUp { // each small piece would keep a whole read buffer that other partitions have filled
-		p.Detach()
-	}
 	c.pieces.Push(*p)
 	m.mu.Unlock()
 	m.backoff.Reset()
@@ -430,6 +449,7 @@ func (m *Member) handleData(p *wire.Piece) {
 func (m *Member) step() (due int64) {
 	now := m.now()
 	m.checkStuck(now)
+	m.endOverdueHandoff(now)
 	brokerStopping := m.conn.Leaving() // the broker is stopping, so nothing new is joined or subscribed on this connection
 	if brokerStopping {
 		m.handleGoAway()
@@ -519,15 +539,7 @@ func (m *Member) checkStuck(now int64) {
 	if m.cfg.Hold <= 0 || now-m.progressAt <= int64(m.cfg.Hold) {
 		return
 	}
-	m.mu.Lock()
-	// The error is reported only if the member was not leaving already.
-	stuck := !m.leaving
-	m.leaving = true
-	for _, c := range m.order {
-		m.revoke(c)
-	}
-	m.mu.Unlock()
-	if stuck {
+	if m.beginLeaving() {
 		m.peer.Log.Warn("the loop is stuck", "group", m.cfg.Group, "for", m.cfg.Hold)
 		m.fail(ErrStuck)
 	}

@@ -21,17 +21,18 @@ import (
 func (m *Member) join() {
 	m.joins++                                        // the number tells responses to this JOIN from those to earlier ones
 	m.joined, m.sequence, m.joinAt = false, 0, 1<<62 // no further JOIN is due while this one is unanswered
-	msg := protocol.GroupJoin{Member: m.id, SessionMillis: uint32(m.cfg.Session.Milliseconds()), Instance: m.cfg.Instance, Client: m.peer.Name, Topics: m.cfg.Topics}
+	msg := protocol.GroupJoin{Member: m.id, SessionMillis: uint32(m.cfg.Session.Milliseconds()), Instance: m.cfg.Instance, Client: m.cfg.Name, Topics: m.cfg.Topics}
 	if m.cfg.Patient {
 		msg.Flags |= protocol.GroupPatient
 	}
 	if m.everJoined {
 		msg.Flags |= protocol.GroupReturns
 	}
-	if m.cfg.From.Kind != protocol.PositionStart {
-		details := kafkawire.GroupDetails{Client: msg.Client, Skips: true}
-		_ = details.AddTo(&msg) // a string and a flag can always be encoded
+	details := kafkawire.GroupDetails{Client: msg.Client, Skips: m.cfg.From.Kind != protocol.PositionStart, Lease: m.cfg.hasHandler}
+	if details.Skips || details.Lease {
+		_ = details.AddTo(&msg) // a string and flags can always be encoded
 	}
+	m.joinSent = m.now()
 	m.mu.Lock()
 	if list, all := m.heldPartitions(); all {
 		msg.Held = list
@@ -104,16 +105,21 @@ func (m *Member) sendHeartbeat(now int64) {
 	if !msg.Told {
 		msg.Held = nil
 	}
-	k := &wire.Call{Then: m.handleHeartbeat}
+	var leaseEnd int64
+	if knowsItsLosses := m.sequence > 0; knowsItsLosses {
+		leaseEnd = now + int64(m.leaseLength())
+	}
+	k := &wire.Call{Then: func(k *wire.Call) { m.handleHeartbeat(k, leaseEnd) }}
 	m.conn.Start(k, protocol.OpGroupHeartbeat, 0, m.cfg.Group, msg.AppendTo(nil))
 }
 
 // handleHeartbeat processes the response to a heartbeat, on the connection's goroutine. The end of a membership is also
 // reported on the JOIN, unless the broker does not know that JOIN at all.
-func (m *Member) handleHeartbeat(k *wire.Call) {
+func (m *Member) handleHeartbeat(k *wire.Call, leaseEnd int64) {
 	m.mu.Lock()
 	if k.Err == nil {
 		m.unansweredSince = 0
+		m.renewLease(leaseEnd)
 	} else {
 		m.heartbeatFenced = m.heartbeatFenced || errors.Is(k.Err, protocol.Fenced)
 	}
@@ -168,6 +174,11 @@ func (m *Member) handleJoinResponse(p *wire.Piece) error {
 	m.heartbeatAt = min(m.heartbeatAt, m.nextHeartbeat()) // the push may have shortened the interval
 	m.backoff.Reset()
 	m.applyPush(&push)
+	if push.Sequence == 1 { // it has named the partitions that were lost before the JOIN
+		m.mu.Lock()
+		m.renewLease(m.joinSent + int64(m.leaseLength()))
+		m.mu.Unlock()
+	}
 	return nil
 }
 
@@ -213,6 +224,7 @@ func (m *Member) applyPush(p *protocol.GroupPush) {
 				continue
 			}
 			m.revoke(c)
+			m.noteRevoked(c)
 		}
 	}
 	m.mu.Unlock()

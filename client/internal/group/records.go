@@ -2,30 +2,36 @@ package group
 
 import "github.com/millrace-mq/millrace/client/internal/wire"
 
-// recordsPerBlock is the number of records that a recordStore allocates at a time.
-const recordsPerBlock = 128
+// A recordStore allocates a block of records at a time. One record that is kept holds the bytes of its whole block in
+// memory, so a block also ends at bytesPerBlock.
+const (
+	recordsPerBlock = 128
+	bytesPerBlock   = 256 << 10
+)
 
-// recordStore has a place for each record of a member's current batch or call, so that the loop may collect them. The
-// next one reuses the places.
+// recordStore allocates the records that a member hands out. It reuses none, so the application may keep them.
 //
 // Ownership: the loop's.
-//
-// Bounds: the records of the largest batch or call; see maxBatchBytes and maxCallRecords.
 type recordStore struct {
-	places []*wire.Record
+	unused []wire.Record // of the current block
+	bytes  int           // of its other records
 }
 
-// at returns the place of record number n. Each number is first asked for after the one before it.
-func (s *recordStore) at(n int) *wire.Record {
-	if n == len(s.places) {
-		s.grow()
+// spare returns a record to decode into. It is the same one until keep is called.
+func (s *recordStore) spare() *wire.Record {
+	if len(s.unused) == 0 {
+		s.unused, s.bytes = make([]wire.Record, recordsPerBlock), 0
 	}
-	return s.places[n]
+	return &s.unused[0]
 }
 
-func (s *recordStore) grow() {
-	block := new([recordsPerBlock]wire.Record)
-	for i := range block {
-		s.places = append(s.places, &block[i])
+// keep gives away the spare record.
+func (s *recordStore) keep() {
+	s.bytes += sizeOf(&s.unused[0])
+	s.unused = s.unused[1:]
+	if s.bytes >= bytesPerBlock {
+		s.unused = nil
 	}
 }
+
+func sizeOf(r *wire.Record) int { return len(r.Key) + len(r.Value) + len(r.Headers) }

@@ -180,9 +180,14 @@ func (m *Member) refusalOf(c *claim) *refusal {
 	if !c.wouldRepeat {
 		return m.beyondEnd[c.key]
 	}
-	return &refusal{reason: fmt.Sprintf("0 is stored, but the group has committed %d; store the right offset "+
+	return m.refuseZero(c, fmt.Sprintf("the group has committed %d", c.lastCommit()))
+}
+
+// refuseZero is the refusal to begin a claim at the start of its log, because that may repeat records.
+func (m *Member) refuseZero(c *claim, why string) *refusal {
+	return &refusal{reason: fmt.Sprintf("0 is stored, but %s; store the right offset "+
 		"under the key %s, or handle all records again with millrace groups seek %s %s --to start",
-		c.lastCommit(), c.key, display.ShellWord(m.cfg.Group), c.name())}
+		why, c.key, display.ShellWord(m.cfg.Group), c.name())}
 }
 
 // refuseBeyondEnd holds up a claim whose stored offset is beyond the end of its log. New records reuse the offsets in

@@ -3,7 +3,6 @@ package group
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
@@ -42,12 +41,11 @@ func (p *pacer) succeed() {
 
 // trouble is what failed calls have left in a claim. The zero value means none.
 type trouble struct {
-	suspects int    // how many of the next records were in the last failed call
-	limit    int    // the most records in the next call, while there are suspects
-	due      int64  // earliest time of the next call
-	lettered uint64 // one past the record whose dead letter is durable, while the stored offset is before it; 0 = none
+	suspects int   // how many of the next records were in the last failed call
+	limit    int   // the most records in the next call, while there are suspects
+	due      int64 // earliest time of the next call
 
-	letterInDoubt bool // the request for a letter of the record at offset has failed, but may have stored it
+	letterInDoubt bool // a request for letters has failed, but may have stored some
 
 	// The record that holds up the claim, if attempts is not 0.
 	offset   uint64
@@ -57,9 +55,6 @@ type trouble struct {
 
 // isolated reports whether the claim has calls of its own.
 func (t *trouble) isolated() bool { return t.suspects > 0 }
-
-// hasLetter reports whether the record at offset is a dead letter already.
-func (t *trouble) hasLetter(offset uint64) bool { return t.lettered == offset+1 }
 
 // attemptsAt returns how often the record at offset has failed alone.
 func (t *trouble) attemptsAt(offset uint64) int {
@@ -82,6 +77,7 @@ func (w *worker) succeed() {
 	w.shared.succeed()
 	w.retries.succeed()
 	w.patience = 0
+	w.ceiling.succeed(len(w.records))
 	for _, s := range w.shares {
 		s.batch.claim.stored = s.batch.End()
 		w.pass(s)
@@ -92,7 +88,7 @@ func (w *worker) succeed() {
 func (w *worker) pass(s share) {
 	c := s.batch.claim
 	s.batch.handled, c.removed = s.batch.End(), nil
-	suspects := max(c.trouble.suspects-s.records, 0)
+	suspects := max(c.trouble.suspects-s.suspects(), 0)
 	limit := min(c.trouble.limit, suspects)
 	w.m.endTrouble(c)
 	c.trouble.suspects, c.trouble.limit = suspects, limit
@@ -107,27 +103,29 @@ func (m *Member) endTrouble(c *claim) {
 	c.trouble = trouble{}
 }
 
-// fail handles the error that the handler has returned. first is the call's first record.
-func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
-	m, c := w.m, w.shares[0].batch.claim
+// fail handles the error of a call.
+func (w *worker) fail(ctx context.Context, err error) {
+	m, first := w.m, w.shares[0]
+	c := first.batch.claim
 	w.doubtOffsets()
 	verb, delay, chosen := queue.VerdictOf(err)
-	alone := w.records == 1
+	alone := len(w.shares) == 1 && first.records <= 1
 	dead := verb == protocol.SettleDead
 	if dead && !alone { // the handler works, so the search for the record needs no pause
 		w.narrow()
 		return
 	}
-	kind := protocol.FailingHandler
-	if dead && !c.trouble.hasLetter(first.Offset) {
-		refusal := m.storeDeadLetter(ctx, c, first, c.trouble.attemptsAt(first.Offset)+1, err)
-		if refusal == nil {
-			w.passLetter(ctx, first, err)
+	if dead && first.records == 1 {
+		if err = m.storeLetters(ctx, c, []deadRecord{{first.offset, err}}); err == nil {
+			w.passLetter(ctx)
 			return
 		}
-		// The refusal comes first, because a long text is shortened.
-		err = fmt.Errorf("its dead letter was not stored: %w; the handler returned: %w", refusal, err)
-		kind, c.trouble.letterInDoubt = protocol.FailingLetter, true
+	}
+	kind := protocol.FailingHandler
+	if _, refused := errors.AsType[*letterError](err); refused {
+		kind = protocol.FailingLetter
+	} else if isNew := c.trouble.attemptsAt(first.offset) == 0; !chosen && isNew {
+		w.ceiling.fail(len(w.records))
 	}
 	w.pacerOf(c).fail(m.now())
 	if !alone && c.trouble.isolated() {
@@ -140,17 +138,17 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 	case queue.IsPostponed(err):
 		w.delay(minCallPause)
 	case alone:
-		skipTo := first.Offset + uint64(first.Span)
+		skipTo := first.end
 		if len(c.removed) > 0 { // the handler may refuse only the gap before the record
-			skipTo = first.Offset
+			skipTo = first.offset
 		}
-		w.holdUp(c, first.Offset, &holdUpCause{kind, skipTo, err})
+		w.holdUp(c, first.offset, &holdUpCause{kind, skipTo, err})
 		if chosen && !dead {
 			w.delay(delay)
 		}
 	default:
 		queue.VisibleLog(m.peer).Warn("millrace: the group's handler failed; its records come again in smaller calls",
-			"group", m.cfg.Group, "records", w.records, "partitions", len(w.shares), "err", err)
+			"group", m.cfg.Group, "records", len(w.records), "partitions", len(w.shares), "err", err)
 		w.delay(minCallPause)
 	}
 }
@@ -158,17 +156,14 @@ func (w *worker) fail(ctx context.Context, first *wire.Record, err error) {
 // passLetter passes the only record of the call, whose dead letter is durable. A stored offset must pass it first, or
 // the next owner would handle the record, and a redrive would repeat it. That call follows at once, so that neither a
 // stop nor a rebalance comes between.
-func (w *worker) passLetter(ctx context.Context, r *wire.Record, cause error) {
-	m, c := w.m, w.shares[0].batch.claim
-	queue.VisibleLog(m.peer).Warn("millrace: the group's handler made a record a dead letter",
-		"group", m.cfg.Group, "partition", c.name(), "offset", r.Offset, "err", cause)
-	if m.cfg.Load == nil {
+func (w *worker) passLetter(ctx context.Context) {
+	if w.m.cfg.Load == nil {
 		w.pass(w.shares[0])
 		return
 	}
-	c.addLetter(r.Offset)
-	c.trouble.lettered = r.Offset + 1
-	w.run(ctx, *r)
+	clear(w.records)
+	w.records, w.shares[0].records = w.records[:0], 0
+	w.run(ctx)
 }
 
 // slowRetries handles the delay that a handler has asked for in a call of several suspects. It may be meant for one of
@@ -179,13 +174,16 @@ func (w *worker) slowRetries(delay time.Duration) {
 	w.retries.due = max(w.retries.due, w.m.now()+int64(w.patience))
 }
 
+// suspects counts the records of a share. One that has only dead letters counts as one record.
+func (s share) suspects() int { return max(s.records, 1) }
+
 // narrow makes the records of the call the suspects of their claims.
 func (w *worker) narrow() {
 	for _, s := range w.shares {
 		t := &s.batch.claim.trouble
-		t.suspects, t.limit = s.records, s.records
+		t.suspects, t.limit = s.suspects(), s.suspects()
 		if len(w.shares) == 1 {
-			t.limit = (s.records + 1) / 2
+			t.limit = (s.suspects() + 1) / 2
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestMalformedRecordsLeaveNothingInTheBuffer(t *testing.T) {
+func TestMalformedRecordsAreLeftOutOfTheCall(t *testing.T) {
 	var records protocol.Batch
 	value := bytes.Repeat([]byte{0xff}, 4096)
 	require.NoError(t, records.Add(nil, value, nil))
@@ -23,7 +23,8 @@ func TestMalformedRecordsLeaveNothingInTheBuffer(t *testing.T) {
 	w := &worker{m: &Member{cfg: &Config{}}}
 	b := &Batch{claim: &claim{m: w.m}, parts: []part{{data: compressed}}}
 	b.end.Store(1)
-	require.Error(t, w.decode(b, maxCallRecords))
-	require.NotZero(t, cap(w.buffer), "the frame was decompressed")
-	require.Empty(t, w.buffer)
+	_, damage := w.decode(b, maxCallRecords, maxCallBytes)
+	require.NotNil(t, damage)
+	require.Empty(t, w.records)
+	require.Zero(t, b.End())
 }

@@ -15,8 +15,8 @@ import (
 // handler joins a set and waits for that set's outcome. So every job keeps its own lease and settlement.
 
 const (
-	// setBytes is the size of messages at which a set takes no more.
-	setBytes = 16 << 20
+	// SetBytes is the size of messages at which a set takes no more.
+	SetBytes = 16 << 20
 	// retryWait bounds the wait of a set of retries. They come from one response, so they have all arrived already.
 	retryWait = time.Millisecond
 	// maxTurnWait is how long a set waits for the running ones to end. Then its jobs are released for other consumers.
@@ -107,7 +107,7 @@ func (c *Collector) add(m *member) {
 	}
 	s.members = append(s.members, m)
 	s.bytes += len(m.d.Key) + len(m.d.Headers) + len(m.d.Value)
-	if len(s.members) >= limit || s.bytes >= setBytes {
+	if len(s.members) >= limit || s.bytes >= SetBytes {
 		c.seal(s)
 	}
 }

@@ -80,8 +80,8 @@ var Show = cli.Command{
 		"the records committed per second, without those that retention or a trim has removed.\n" +
 		markHelp +
 		"# Failing records\n" +
-		"If the handler of a Go member fails on a record, its partition waits. Up to 20 such records are listed with " +
-		"their errors, in JSON as activity.failing.\n" +
+		"If the handler of a Go member fails on a record or is stuck in a call, its partition waits. Up to 20 such " +
+		"records are listed with their errors, in JSON as activity.failing.\n" +
 		"# JSON and CSV\n" +
 		"With -o json: " +
 		`{"group","state","generation","lag","lag_seconds","members":[{"member","client","instance","phase","since","session_seconds","quiet_seconds","partitions","lag","lag_seconds","rate","mark"}],"partitions":[{"topic","partition","committed","end","lag","lag_seconds","owner","client","epoch","moving","rate","problem"}]}.` + "\n" +

@@ -2,9 +2,6 @@ package group
 
 import (
 	"cmp"
-	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -15,17 +12,36 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file tells the broker what became of records that the handler of Work cannot handle. Work calls noteHoldUp and
-// storeDeadLetter between calls of the handler, with no lock held.
+// This file tells the coordinator what holds up a member of Work: records that fail, and a call that does not return.
 
-// These bound the wait for a dead letter, during which the member's other partitions wait too.
+// A call is stuck once it has run for stuckAfter, and for stuckFactor times as long as the last one that succeeded.
 const (
-	letterPatience = 5 * time.Second        // enough for a failover
-	repeatPatience = 250 * time.Millisecond // after the record's letter has failed once
+	stuckAfter  = 15 * time.Second
+	stuckFactor = 3
 )
 
-// patientEvery says how seldom a repeat gets letterPatience, so that a broker that is only slow can answer it too.
-const patientEvery = 20
+// runningCall is the call of the handler that has not returned yet. The zero value means none.
+type runningCall struct {
+	claim   *claim // of its first record
+	offset  uint64
+	since   int64
+	stuckAt int64
+}
+
+func newRunningCall(c *claim, offset uint64, now int64, lastTook time.Duration) runningCall {
+	return runningCall{claim: c, offset: offset, since: now, stuckAt: now + int64(max(stuckAfter, stuckFactor*lastTook))}
+}
+
+func (r *runningCall) stuck(now int64) bool { return r.claim != nil && now >= r.stuckAt }
+
+// forgetCall notes that the handler has returned, and withdraws a report of it. The caller holds mu.
+func (m *Member) forgetCall() {
+	if m.call.stuck(m.now()) {
+		m.failuresChanged = true
+		concurrent.Wake(m.wake)
+	}
+	m.call = runningCall{}
+}
 
 // holdUpCause is why a claim cannot continue.
 type holdUpCause struct {
@@ -104,7 +120,12 @@ func (m *Member) reportFailures(now int64, repeat bool) {
 // failures lists the records that have failed the longest, as many as one request takes. The caller holds mu.
 func (m *Member) failures(now int64) (list []protocol.GroupFailure) {
 	for _, c := range m.order {
-		if f := c.failure; f != nil {
+		f := c.failure
+		if r := &m.call; r.claim == c && r.stuck(now) {
+			f = &failure{offset: r.offset, attempts: 1, since: r.since, kind: protocol.FailingRunning}
+			f.text, f.skipTo = "the call has not returned", r.offset+1
+		}
+		if f != nil {
 			list = append(list, protocol.GroupFailure{
 				Topic: c.topic, Partition: c.partition, Epoch: c.epoch, Offset: f.offset,
 				Attempts: uint32(f.attempts), AgeMillis: millisSince(f.since, max(now, f.since)), Error: f.text,
@@ -114,52 +135,4 @@ func (m *Member) failures(now int64) (list []protocol.GroupFailure) {
 	}
 	slices.SortFunc(list, func(a, b protocol.GroupFailure) int { return cmp.Compare(b.AgeMillis, a.AgeMillis) })
 	return list[:min(len(list), protocol.MaxGroupFailing)]
-}
-
-// storeDeadLetter returns nil once a dead letter of r is durable. Only then does the claim's offset pass r. After an
-// error, r holds up the claim, and the handler gets it again. ctx is that of the handler.
-func (m *Member) storeDeadLetter(ctx context.Context, c *claim, r *wire.Record, attempts int, cause error) error {
-	since := m.failingSince(c, r.Offset)
-	msg := protocol.GroupDeadLetter{
-		Partition: c.partition, Group: m.cfg.Group, Epoch: c.epoch, Offset: r.Offset, Attempts: uint32(attempts),
-		AgeMillis: millisSince(since, m.now()), Holder: cmp.Or(m.cfg.Instance, m.peer.Name),
-		Error: queue.ReasonOf(cause),
-	}
-	patience := letterPatience
-	repeats := m.letterFailed(c, r.Offset) && attempts%patientEvery != 0
-	if repeats {
-		patience = repeatPatience
-	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	backoff := m.peer.NewBackoff()
-	for {
-		// The broker copies the record from its log, so the request has only its address.
-		_, _, err := m.request(ctx, protocol.OpGroupDeadLetter, c.topic, msg.AppendTo(nil))
-		if errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("no answer in time, as when the dead-letter partition has no leader: %w", err)
-		}
-		if err == nil || repeats || !wire.Retriable(err) || !m.peer.Pause(ctx, backoff.Next()) {
-			return err
-		}
-	}
-}
-
-// letterFailed reports whether the last attempt at the record at offset ended without its dead letter being stored.
-func (m *Member) letterFailed(c *claim, offset uint64) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return c.failure != nil && c.failure.offset == offset && c.failure.kind == protocol.FailingLetter
-}
-
-// request makes one attempt on the member's connection, and returns that with the response.
-func (m *Member) request(ctx context.Context, op protocol.Opcode, key string, args []byte) (*wire.Conn, []byte, error) {
-	m.mu.Lock()
-	conn := m.sendConn
-	m.mu.Unlock()
-	if conn == nil {
-		return nil, nil, wire.ErrDisconnected
-	}
-	payload, _, err := conn.Start(wire.NewCall(), op, 0, key, args).Wait(ctx)
-	return conn, payload, err
 }
