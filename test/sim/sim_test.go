@@ -22,7 +22,7 @@ func workloads() []workload.Kind {
 	if seeded.Active() {
 		kinds = append(kinds, sim.Backups())
 	}
-	return append(kinds, workload.Memory(), sim.Defaults(), sim.Everyday())
+	return append(kinds, workload.Handlers(), workload.Memory(), sim.Defaults(), sim.Everyday())
 }
 
 func TestMain(m *testing.M) {
