@@ -32,22 +32,38 @@ type service struct {
 	plans *client.Table[Plan]
 }
 
-// addUsage adds events to the totals. It locks the tenants in order, so that members cannot deadlock.
-func addUsage(ctx context.Context, tx pgx.Tx, records []*client.Record, events []Usage) error {
-	tenants := make([]string, len(records))
-	units := make([]int64, len(records))
+// maxTenantBytes is well below what an index of PostgreSQL can hold.
+const maxTenantBytes = 1000
+
+// usageColumns is events in the form that one statement takes.
+type usageColumns struct {
+	tenants []string
+	units   []int64
+}
+
+// checkUsage separates the events that PostgreSQL would refuse at every attempt. They would hold up their partition.
+func checkUsage(records []*client.Record, events []Usage) (usage usageColumns, invalid map[*client.Record]error) {
+	invalid = map[*client.Record]error{}
 	for i, rec := range records {
-		storable := utf8.Valid(rec.Key) && !bytes.ContainsRune(rec.Key, 0)
-		if !storable { // PostgreSQL would refuse it at every attempt, and hold up the partition
-			return client.Dead(fmt.Errorf("the tenant %q is not text", rec.Key))
+		switch {
+		case len(rec.Key) > maxTenantBytes:
+			invalid[rec] = fmt.Errorf("the tenant has %d bytes", len(rec.Key))
+		case !utf8.Valid(rec.Key) || bytes.ContainsRune(rec.Key, 0):
+			invalid[rec] = fmt.Errorf("the tenant %q is not text", rec.Key)
+		default:
+			usage.tenants = append(usage.tenants, string(rec.Key))
+			usage.units = append(usage.units, events[i].Units)
 		}
-		tenants[i] = string(rec.Key)
-		units[i] = events[i].Units
 	}
+	return usage, invalid
+}
+
+// addUsage adds events to the totals. It locks the tenants in order, so that members cannot deadlock.
+func addUsage(ctx context.Context, tx pgx.Tx, usage usageColumns) error {
 	_, err := tx.Exec(ctx, `
 		INSERT INTO totals SELECT tenant, sum(n) FROM unnest($1::text[], $2::bigint[]) u(tenant, n)
 		GROUP BY 1 ORDER BY 1
-		ON CONFLICT (tenant) DO UPDATE SET units = totals.units + excluded.units`, tenants, units)
+		ON CONFLICT (tenant) DO UPDATE SET units = totals.units + excluded.units`, usage.tenants, usage.units)
 	return err
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/millrace-mq/millrace/client"
@@ -23,7 +24,7 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	db, err := openDatabase(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	var t tracing.Tracer // uses OpenTelemetry's global providers
 	c, err := client.Open(ctx, "", client.FromEnvironment(),
@@ -46,6 +47,20 @@ func main() {
 	running.Wait()
 }
 
+// openDatabase returns a pool that leaves a server once that is read-only, as the old primary is after a switchover.
+func openDatabase(ctx context.Context, url string) (*pgxpool.Pool, error) {
+	config, err := pgxpool.ParseConfig(url)
+	if err != nil {
+		return nil, err
+	}
+	const readOnly = "25006"
+	keeps := config.ConnConfig.OnPgError
+	config.ConnConfig.OnPgError = func(conn *pgconn.PgConn, err *pgconn.PgError) bool {
+		return err.Code != readOnly && keeps(conn, err)
+	}
+	return pgxpool.NewWithConfig(ctx, config)
+}
+
 // loadOffset tells the member where the totals of a partition end.
 func (s service) loadOffset(ctx context.Context, _ string, _ uint32, key string) (next uint64, err error) {
 	err = s.db.QueryRow(ctx, `INSERT INTO offsets VALUES ($1, 0)
@@ -56,6 +71,10 @@ func (s service) loadOffset(ctx context.Context, _ string, _ uint32, key string)
 // count commits usage together with its offsets. A repeat, or a former owner, finds other offsets and rolls back.
 func (s service) count(ctx context.Context, records []*client.Record, events []Usage) error {
 	call := client.GroupCallOf(ctx)
+	usage, invalid := checkUsage(records, events)
+	if err := call.Dead(ctx, invalid); err != nil {
+		return err
+	}
 	return pgx.BeginFunc(ctx, s.db, func(tx pgx.Tx) error {
 		moved, err := tx.Exec(ctx, `UPDATE offsets SET next = m.new
 			FROM unnest($1::text[], $2::bigint[], $3::bigint[]) m(key, old, new)
@@ -63,7 +82,7 @@ func (s service) count(ctx context.Context, records []*client.Record, events []U
 		if err != nil || moved.RowsAffected() != int64(len(call.Keys)) {
 			return cmp.Or(err, errors.New("the stored offsets have changed"))
 		}
-		return addUsage(ctx, tx, records, events)
+		return addUsage(ctx, tx, usage)
 	})
 }
 

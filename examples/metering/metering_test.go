@@ -77,6 +77,7 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		case 0:
 			shop.publish(client.Message{Topic: "usage", Key: []byte(tenant(0)), Value: []byte("three"), ID: "bad"})
 			shop.publish(client.Message{Topic: "usage", Key: []byte{0xff}, Value: []byte(`{"units":1}`), ID: "binary"})
+			shop.publish(client.Message{Topic: "usage", Key: []byte(strings.Repeat("k", 4000)), Value: []byte(`{"units":1}`), ID: "long"})
 		case 1:
 			cluster.cli("topics", "set", "usage", "partitions=8", "--allow-reorder") // totals do not depend on order
 			system.Await(t, "the new partitions are counted", func() bool {
@@ -97,7 +98,7 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		return number(t, db, `SELECT sum(units) FROM totals`) >= shop.units.Load()
 	})
 	assert.Contains(t, cluster.cli("consume", "usage", "--from", "start", "--to", "end", "--count"),
-		fmt.Sprintf(`"records":%d,`, shop.events+2), "no repeat is stored")
+		fmt.Sprintf(`"records":%d,`, shop.events+3), "no repeat is stored")
 	shop.requestInvoices(*rounds)
 	system.Await(t, "every job is done", func() bool {
 		queue, err := observer.DescribeSubscription(t.Context(), "invoices", "billing")
@@ -122,9 +123,10 @@ func TestMeteringIsExactDespiteKills(t *testing.T) {
 		assert.Equal(t, account{units, int64(*rounds + 1), units, units * price(i)}, got, tenant(i))
 	}
 	letters := cluster.cli("dlq", "ls", "usage", "--group", "totals", "-o", "json")
-	assert.Equal(t, 2, strings.Count(letters, "\n"), letters)
+	assert.Equal(t, 3, strings.Count(letters, "\n"), letters)
 	assert.Contains(t, letters, "invalid character")
 	assert.Contains(t, letters, "is not text")
+	assert.Contains(t, letters, "has 4000 bytes")
 	t.Logf("%d events with %d units, %d counted, %d invoices; dead letter: %s", shop.events, shop.units.Load(),
 		number(t, db, `SELECT sum(units) FROM totals`), number(t, db, `SELECT count(*) FROM invoices`), letters)
 }

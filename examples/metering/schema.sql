@@ -1,9 +1,10 @@
-CREATE TABLE totals (tenant text PRIMARY KEY, units bigint NOT NULL, billed bigint NOT NULL DEFAULT 0);
+-- The sums are numeric, so that no event can make one overflow.
+CREATE TABLE totals (tenant text PRIMARY KEY, units numeric NOT NULL, billed numeric NOT NULL DEFAULT 0);
 CREATE TABLE invoices (
     tenant text,
     period text,
-    units  bigint NOT NULL,
-    cents  bigint NOT NULL,
+    units  numeric NOT NULL,
+    cents  numeric NOT NULL,
     PRIMARY KEY (tenant, period)
 );
 
