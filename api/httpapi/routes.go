@@ -117,6 +117,8 @@ func routes() []*route {
 			newRoute("GET "+topic, "getTopic", onTopic(protocol.OpTopicDescribe), "Show a topic", withClient(getTopic)),
 			newRoute("PATCH "+topic, "alterTopic", topicDeclarer, "Change a topic's settings\n"+
 				"If that removes messages, the field removal says how many.", withClient(alterTopic)),
+			newRoute("GET "+topic+"/deletion", "previewTopicDeletion", onTopic(protocol.OpTopicDescribe),
+				"Show the dead letters that deleting a topic would leave behind\nIt also needs the right to read them.", withClient(previewTopicDeletion)),
 			newRoute("DELETE "+topic, "deleteTopic", onTopic(protocol.OpTopicDelete), "Delete a topic with its messages and queues", withClient(deleteTopic)),
 			newRoute("GET "+topic+"/backlog", "getBacklog", onTopic(protocol.OpTopicBacklog), "Show the backlog that max_backlog limits", withClient(getBacklog)),
 			newRoute("GET "+topic+"/keys", "listBusiestKeys", topicReader, "Name the busiest keys\n"+

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/client"
@@ -285,6 +286,12 @@ type deleteTopicInput struct {
 	topicPath
 	Force  bool    `query:"force" doc:"Discard messages of transactions that have not reached other topics."`
 	AtMost *uint64 `query:"at_most" doc:"The messages from getTopic. If the topic has more by now, the request fails with FENCED."`
+
+	Letters string `query:"dead_letters" default:"keep" enum:"keep,delete" doc:"delete also removes what previewTopicDeletion shows. That needs the rights to drop the letters and to delete TOPIC.dlq."`
+}
+
+func previewTopicDeletion(a admin, in *topicPath) (jobs.TopicLetters, error) {
+	return jobs.FindTopicLetters(a.ctx, a.Client, in.Topic)
 }
 
 // deleteTopic deletes a topic, and drops the cached descriptions of topics, so that no publish relies on the old one.
@@ -296,11 +303,25 @@ func deleteTopic(a admin, in *deleteTopicInput) (noContent, error) {
 	if err != nil {
 		return noContent{}, err
 	}
-	defer a.sessions.TopicsChanged()
-	if in.Force {
-		return noContent{}, a.ForceDeleteTopic(a.ctx, in.Topic)
+	var letters jobs.TopicLetters
+	if in.Letters == "delete" {
+		if letters, err = previewTopicDeletion(a, &in.topicPath); err != nil {
+			return noContent{}, err
+		}
 	}
-	return noContent{}, a.DeleteTopic(a.ctx, in.Topic)
+	defer a.sessions.TopicsChanged()
+	remove := a.DeleteTopic
+	if in.Force {
+		remove = a.ForceDeleteTopic
+	}
+	if err := remove(a.ctx, in.Topic); err != nil {
+		return noContent{}, err
+	}
+	if _, err := letters.Delete(a.ctx); err != nil {
+		// Another code would say that nothing has happened, and invite a retry that finds no topic.
+		return noContent{}, &protocol.Error{Code: protocol.UnknownOutcome, Detail: err.Error()}
+	}
+	return noContent{}, nil
 }
 
 // orAll returns the chosen partition or protocol.AllPartitions.

@@ -30,24 +30,7 @@ func PreviewQueueDeletion(ctx context.Context, cl *client.Client, topic, queue s
 	return d, nil
 }
 
-// LettersLeftByTopic returns a sentence about the dead letters that deleting a topic leaves in other topics, or "" if
-// none are found. They stay, because a topic that is restored or created again needs them.
-func LettersLeftByTopic(ctx context.Context, cl *client.Client, topic string) string {
-	if _, origin, _ := LetterTopics(ctx, cl, topic); origin == "" { // it holds the letters itself, or nothing is known
-		return ""
-	}
-	letters, err := countLetters(ctx, cl, topic, "")
-	if letters == 0 {
-		return ""
-	}
-	count := display.Count(letters, "dead letter")
-	if err != nil {
-		count = "at least " + count
-	}
-	return fmt.Sprintf("This leaves %s of %s behind, with keys and values. Remove them with: millrace dlq drop %[2]s", count, topic)
-}
-
-// countLetters counts the waiting dead letters of a queue, or of all queues and groups if it is "".
+// countLetters counts the waiting dead letters of a queue.
 func countLetters(ctx context.Context, cl *client.Client, topic, queue string) (letters uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, letterCountTimeout)
 	defer cancel()

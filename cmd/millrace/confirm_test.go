@@ -23,11 +23,11 @@ func answerEach(keyboard *io.PipeWriter, answers ...string) {
 func TestCommandAffectsOnlyWhatItsPromptHasShown(t *testing.T) {
 	const (
 		create   = "produce t 1 2 3; subs create t t --from start; groups seek t t --to 1 --yes; jobs dead-letter t t/0@2; schema set t -"
-		recreate = "topics rm t --yes; " + create
+		recreate = "topics rm t --yes --dead-letters keep; " + create
 		publish  = "produce t 4 5 6 7"
 	)
 	for _, c := range []struct{ command, meanwhile, want string }{
-		{"topics rm t", recreate, "FENCED"},
+		{"topics rm t --dead-letters delete", recreate, "FENCED"},
 		{"topics trim t --to end", recreate, "FENCED"},
 		{"topics trim t --to end", publish, `"start":3,"records":3`},
 		{"subs rm t t", "subs rm t t --yes; subs create t t", "FENCED"},

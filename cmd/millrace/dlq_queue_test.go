@@ -136,19 +136,3 @@ func TestDlqDropLeavesTheLetterOfAnEarlierTopic(t *testing.T) {
 		})
 	}
 }
-
-func TestRemovingATopicNamesTheDeadLettersThatStay(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
-		run("produce orders a b")
-		run("queues create orders mailer --from start")
-		require.NotContains(t, talk(b, "", "topics", "rm", "orders", "--dry-run").stderr, "dead letter")
-		run("jobs dead-letter mailer orders/0@0 orders/0@1")
-
-		said := talk(b, "", "topics", "rm", "orders", "--yes").stderr
-		require.Contains(t, said, "leaves 2 dead letters of orders behind")
-		require.Contains(t, said, "millrace dlq drop orders")
-		require.Contains(t, run("dlq drop orders --yes"), "dropped 2 dead letters")
-	})
-}

@@ -77,6 +77,11 @@ func With(ctx context.Context, s *Scope) context.Context {
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
+// Without returns a context that has no Scope, for requests about something else.
+func Without(ctx context.Context) context.Context {
+	return context.WithValue(ctx, contextKey{}, (*Scope)(nil))
+}
+
 // From returns the Scope of a context, or nil.
 func From(ctx context.Context) *Scope {
 	s, _ := ctx.Value(contextKey{}).(*Scope)

@@ -1,6 +1,7 @@
 package browser
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
@@ -63,7 +64,7 @@ func TestAnActionThatHasOutgrownItsDialogAsksAgain(t *testing.T) {
 
 	b.open("/topics/t")
 	b.click(".heading button", "Delete")
-	b.see("dialog p", "dead letters, those stay")
+	b.see("dialog p", "at most 5 messages")
 	b.enter("name", "t")
 	publishEmpty(t, server.Client, 1)
 	confirmTwice("Delete", "at most 6 messages")
@@ -141,4 +142,21 @@ func TestADelayedJobIsCancelledOnlyInItsQueue(t *testing.T) {
 	b.see("dialog p", "to any of the topic's queues")
 	b.click("dialog button", "Cancel the message")
 	b.seeNo("td", "reminder")
+}
+
+func TestDeletingATopicAsksAboutItsDeadLetters(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	publishEmpty(t, server.Client, 1)
+	work(t, server.Client, "t", "q", 1, func(*client.Delivery) error { return client.Dead(errors.New("bug")) })
+
+	b := startBrowser(t, server.url())
+	b.open("/topics")
+	b.see("main", "t.dlq")
+	b.open("/topics/t")
+	b.click(".heading button", "Delete")
+	b.see("dialog", "Delete the topic t.dlq and 1 waiting dead letter")
+	b.enter("name", "t")
+	b.enter("letters", "delete")
+	b.click("dialog button", "Delete")
+	b.see("main", "There are no topics yet")
 }

@@ -78,7 +78,7 @@ func TestManualExactTotals(t *testing.T) {
 	m.publish()
 	m.awaitTotals("after a restore of the database")
 
-	m.shell("millrace topics rm usage --yes; millrace topics create usage -p 2")
+	m.shell("millrace topics rm usage --yes --dead-letters keep; millrace topics create usage -p 2")
 	m.publish()
 	m.awaitTotals("in a topic that was created again")
 

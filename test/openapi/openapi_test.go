@@ -336,6 +336,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 
 	binding := c.call(200, "GET /v1/binding?operation=purgeQueue&topic=t&name=q")["binding"].(string)
 	c.call(200, "GET"+queue+"/deletion")
+	c.call(200, "GET"+topic+"/deletion")
 	c.call(200, "POST"+queue+"/purge?preview=true")
 	c.call(200, "POST"+queue+"/purge?binding="+binding)
 	c.call(200, "POST"+queue+"/redrive", `{"preview":true}`)

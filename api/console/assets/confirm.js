@@ -6,15 +6,15 @@ const grown = Symbol('grown');
 
 // askCounted is ask for an action that also affects what arrives while its dialog is open, such as a deletion.
 // plan says what it affects, preview() reads that again, and describe(plan) shows it.
-// submit(limit) carries it out, unless it has grown beyond the limit, which is countOf(plan). The user is then asked
+// submit(limit, form) carries it out, unless it has grown beyond the limit, which is countOf(plan). The user is then asked
 // once more, with the sentence unlimited and without a limit, because on a busy topic no number would hold.
 // With typedName, the user must type that name the first time.
 export async function askCounted({ title, confirm, plan, preview, describe, countOf, unlimited, typedName, submit }) {
   let now;
-  const submitFirst = async ({ name }) => {
-    if (typedName && name !== typedName.name) throw new Error('The name does not match.');
+  const submitFirst = async form => {
+    if (typedName && form.name !== typedName.name) throw new Error('The name does not match.');
     try {
-      return await submit(countOf(plan));
+      return await submit(countOf(plan), form);
     } catch (error) {
       if (error.setting !== 'at_most') throw error;
       now = await preview();
@@ -27,7 +27,7 @@ export async function askCounted({ title, confirm, plan, preview, describe, coun
   });
   if (result !== grown) return result;
   return ask({
-    title, confirm, danger: true, submit: () => submit(undefined),
+    title, confirm, danger: true, submit: form => submit(undefined, form),
     body: [note('Nothing was done yet, because this now affects more than was shown.', 'bad'), describe(now), note(unlimited, 'warn')],
   });
 }

@@ -10,13 +10,11 @@ import (
 	"path"
 	"slices"
 
-	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
-	"github.com/millrace-mq/millrace/internal/display"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
@@ -307,133 +305,4 @@ func partitionRows(c *cli.Call, list []PartitionFacts) error {
 		out.Add(p.Partition, p.State, p.Epoch, p.Start, p.End, p.Durable, p.Records, cli.ByteSize(p.Bytes), p.Segments, p.Newest)
 	}
 	return out.Flush()
-}
-
-// Rm is the command topics rm.
-var Rm = cli.Command{
-	Name:    "topics rm",
-	Args:    "TOPIC",
-	MinArgs: 1, MaxArgs: 1,
-	Summary: "Remove a topic with all of its messages",
-	Help: "Asks for the topic's name on standard input, unless --yes is given. With --dry-run it says what would be removed. " +
-		"The topic's dead letters stay, and the command counts them. " +
-		"It refuses while the topic holds messages of transactions that have not reached other topics, or while a partition that may hold some is not served.",
-	Prepare: `millrace produce orders hi -q`,
-	Examples: "millrace topics rm orders --dry-run # show what would be removed\n" +
-		"millrace topics rm orders --yes # without confirmation",
-	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		yes := fs.Bool("yes", false, "do not ask for confirmation")
-		dry := fs.Bool("dry-run", false, "show what would be removed, and do nothing")
-		force := fs.Bool("force", false, "discard messages of transactions that have not reached other topics")
-		return func(ctx context.Context, c *cli.Call) error {
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return removeTopic(ctx, c, cl, *yes, *dry, *force) })
-		}
-	},
-}
-
-// removeTopic deletes a topic, and prints how much it held. It asks for confirmation unless yes is set, and with dry
-// only counts. force also discards the messages of transactions that have not reached other topics.
-func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, force bool) error {
-	name := c.Args[0]
-	ctx, err := verb.BindToPrompt(ctx, cl, dry, protocol.OpTopicDelete, name, "")
-	if err != nil {
-		return err
-	}
-	removed, err := countRemoval(ctx, cl, name)
-	if err == nil && len(removed.Unavailable) > 0 {
-		// Some partitions could not be counted. A node that is cut off describes healthy partitions as failed, while
-		// the deletion would go to another node. Such a node refuses to list topics, which moves the client to a node
-		// with a quorum. So start a listing, and then count again.
-		for _, err = range cl.Topics(ctx) {
-			break
-		}
-		if err == nil {
-			removed, err = countRemoval(ctx, cl, name)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	removed.DryRun = dry
-	for _, n := range removed.Unavailable {
-		c.Alert("the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
-	}
-	if left := jobs.LettersLeftByTopic(ctx, cl, name); left != "" {
-		c.Notice("%s", left)
-	}
-	if !dry && !yes {
-		recount := func() (verb.Preview, error) {
-			now, err := countRemoval(ctx, cl, name)
-			if err == nil && len(now.Unavailable) <= len(removed.Unavailable) {
-				removed = now
-			}
-			return removed.preview(), err
-		}
-		const unlimited = "Records that arrive until you answer are removed too."
-		if _, err := new(verb.Consent).AskCounted(c, name, removed.preview(), unlimited, recount); err != nil {
-			return err
-		}
-	}
-	records := countedRecords(removed.Records, len(removed.Unavailable))
-	if !dry {
-		remove := cl.DeleteTopic
-		if force {
-			remove = cl.ForceDeleteTopic
-		}
-		if err := remove(ctx, name); err != nil {
-			return err
-		}
-	}
-	return c.Object(removed, func(w io.Writer) {
-		verb := "removed"
-		if dry {
-			verb = "would remove"
-		}
-		fmt.Fprintf(w, "%s %s: %s, %s, %s\n", verb, name, cli.Plural(removed.Partitions, "partition"), records, cli.HumanSize(int64(removed.Bytes)))
-	})
-}
-
-// removal is the result or preview of topics rm.
-type removal struct {
-	Topic      string `json:"topic"`
-	Partitions int    `json:"partitions"`
-	Records    uint64 `json:"records"`
-	Bytes      uint64 `json:"bytes"`
-	DryRun     bool   `json:"dry_run"`
-
-	Unavailable []uint32 `json:"unavailable_partitions,omitempty"` // not counted in Records and Bytes
-}
-
-// preview is the question of topics rm.
-func (r *removal) preview() verb.Preview {
-	text := fmt.Sprintf("This permanently removes %s with %s and %s (%s).", r.Topic, cli.Plural(r.Partitions, "partition"),
-		countedRecords(r.Records, len(r.Unavailable)), cli.HumanSize(int64(r.Bytes)))
-	return verb.Preview{Text: text, Messages: r.Records}
-}
-
-// countRemoval counts the records and bytes that deleting a topic would remove, and lists the partitions that cannot be
-// counted.
-func countRemoval(ctx context.Context, cl *client.Client, name string) (removal, error) {
-	info, err := cl.DescribeTopic(ctx, name)
-	if err != nil {
-		return removal{}, err
-	}
-	r := removal{Topic: name, Partitions: len(info.Partitions)}
-	for _, p := range topicFactsOf(info).Partitions {
-		if p.unreadable() {
-			r.Unavailable = append(r.Unavailable, uint32(p.Partition))
-		}
-		r.Records += p.Records
-		r.Bytes += p.Bytes
-	}
-	return r, nil
-}
-
-// countedRecords is a number of records in words, for a count that may lack some partitions.
-func countedRecords(n uint64, uncounted int) string {
-	text := display.AtMost(n, cli.Plural(int(n), "record")) // it counts offsets, also of aborted and compacted messages
-	if uncounted > 0 {
-		text += " plus an unknown number in " + cli.Plural(uncounted, "partition")
-	}
-	return text
 }

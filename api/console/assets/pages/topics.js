@@ -86,22 +86,29 @@ async function trimTopic(view, name) {
   view.refresh();
 }
 
+// letterChoice asks what becomes of a topic's dead letters. Neither answer is preselected, because each can do harm.
+function letterChoice({ summary, error }) {
+  if (error) return note(`Any dead letters of the topic stay, because they cannot be examined: ${error.message}`, 'warn');
+  const choices = [['', 'Choose'], ['delete', `Delete ${summary}`], ['keep', 'Keep them, to restore the topic or create it again']];
+  return summary && field('Dead letters', 'letters', { choices, required: true, help: 'They have the keys and values of failed messages.' });
+}
+
 function deletionNotes(topic) {
   const uncounted = topic.partitions.filter(unreadable).length;
   return [note(`This deletes ${atMost(topic.messages > 0, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length - uncounted, 'partition')}, with the topic's archive, delayed messages, queues and group offsets.`, 'warn'),
-    uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn'),
-    note('If its jobs or groups have dead letters, those stay until you drop them under Dead letters.')];
+    uncounted > 0 && note(`It also deletes the messages of ${plural(uncounted, 'unavailable partition')}, which cannot be counted.`, 'warn')];
 }
 
 async function deleteTopic(view, name) {
   const target = path`/topics/${name}`;
   const sendBound = await bound('deleteTopic', name);
   const preview = () => view.get(target);
+  const letters = await view.get(`${target}/deletion`).catch(error => ({ error }));
   const done = await askCounted({
     title: `Delete ${name}`, confirm: 'Delete', typedName: { of: 'topic', name },
-    plan: await preview(), preview, describe: deletionNotes, countOf: topic => topic.messages,
+    plan: await preview(), preview, describe: topic => [deletionNotes(topic), letterChoice(letters)], countOf: topic => topic.messages,
     unlimited: 'Messages that arrive until you confirm are deleted too.',
-    submit: limit => sendBound('DELETE', target, undefined, { at_most: limit }),
+    submit: (limit, form) => sendBound('DELETE', target, undefined, { at_most: limit, dead_letters: form.letters }),
   });
   if (done) view.go('/topics');
 }
