@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/partition/jobs"
@@ -65,7 +66,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 			{ID: protocol.SettingPartitions, Value: uint64(s.Partitions)},
 			{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)}, // a letter stays in the partition of its job
 			{ID: protocol.SettingDurability, Value: uint64(max(s.MinDurability, protocol.LevelDurable))},
-			{ID: protocol.SettingRetention, Value: uint64(letterRetention(s.Retention).Milliseconds())},
+			{ID: protocol.SettingRetention, Value: uint64(catalog.LetterRetention(s.Retention).Milliseconds())},
 			{ID: protocol.SettingMaxMessageBytes, Value: uint64(min(s.MaxMessageBytes+4*protocol.MaxReason, protocol.MaxMessageBytes))},
 		}
 		if s.Replicas != 0 {
@@ -89,32 +90,32 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.T
 	return b.catalog.letters(to, t.Topic), nil
 }
 
-// letterRetention returns the retention of the dead-letter topic for a source with that retention. 0 is unlimited.
-func letterRetention(source time.Duration) time.Duration {
-	if source == 0 {
-		return 0
-	}
-	return max(2*source, 14*24*time.Hour)
-}
-
-// followRetention lets TOPIC.dlq follow a rise of the retention of t, which was before until now. A group that reads t
-// again needs its letters for as long as the records exist. A retention that differs from the derived one is left alone.
-// None is shortened, because a user may have chosen the same value, and has not confirmed what that would remove.
+// followRetention lets TOPIC.dlq follow a change of the retention of t, which was before until now. A group that reads t
+// again needs its letters for as long as the records exist, and nobody expects their copies to be kept much longer.
 func (b *Broker) followRetention(t *Topic, before time.Duration) {
 	letterTopic, exists := b.topics.get(t.name + protocol.DeadLetterSuffix)
 	if !exists {
 		return
 	}
-	present, wanted := letterTopic.Settings().Retention, letterRetention(t.Settings().Retention)
-	isDerived := present == letterRetention(before)
-	rises := present != 0 && (wanted == 0 || wanted > present)
-	if !isDerived || !rises {
+	present := letterTopic.Settings().Retention
+	wanted, falls := catalog.FollowedRetention(present, before, t.Settings().Retention)
+	if wanted == present || falls && !letterTopic.canLowerLetterRetention() {
 		return
 	}
 	change := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(wanted.Milliseconds())}}
 	if _, err := b.catalog.alterTopic(letterTopic.name, &settingrules.TopicDefinition{Settings: change}, nil); err != nil {
 		b.log.Warn("cannot change the retention of a dead-letter topic with that of its source", "topic", letterTopic.name, "error", err)
 	}
+}
+
+// canLowerLetterRetention reports whether a lower retention of t, which is named TOPIC.dlq, removes only letters of TOPIC
+// that were redriven or dropped. That is not so if other topics share it, or if no queue keeps its waiting letters.
+func (t *Topic) canLowerLetterRetention() bool {
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	s := t.subs.byName[settingrules.DeadLetterQueue]
+	keepsWaiting := s != nil && s.spec.Settings.Get(protocol.SettingRetain) != 0
+	return keepsWaiting && len(t.originTopics()) == 0
 }
 
 // letterQueueSpec returns the definition of the queue that holds the dead letters which t receives. If t has workers of its

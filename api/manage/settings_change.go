@@ -40,6 +40,7 @@ type Removal struct {
 
 	ExpiredJobs uint64 // at most this many unfinished jobs are older than a lower ttl
 	Losses      Losses // by the Messages that leave the log
+	OldLetters  uint64 // at most this many are older than the retention that TOPIC.dlq gets
 
 	topic  string
 	stored uint64 // the offsets that the topic has now
@@ -60,6 +61,7 @@ func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protoco
 	if !stricter.Retention && !stricter.Archive {
 		return total
 	}
+	total.OldLetters = countOldLetters(ctx, cl, info, changes)
 	answers := make([]*settingrules.Removal, len(info.Partitions))
 	askEach(ctx, len(answers), func(ctx context.Context, i int) {
 		p := &info.Partitions[i]
@@ -82,6 +84,26 @@ func PreviewSettingsChange(ctx context.Context, cl *client.Client, info *protoco
 	total.Losses = askLosses(ctx, cl, info.Name, affected)
 	total.Uncounted = min(total.Uncounted, len(info.Partitions)) // both counts may have missed a partition
 	return total
+}
+
+// countOldLetters counts what TOPIC.dlq may lose when its retention follows the changes of the described topic.
+func countOldLetters(ctx context.Context, cl *client.Client, info *protocol.TopicInfo, changes protocol.TopicSettings) uint64 {
+	after, changed := changes.Get(protocol.SettingRetention)
+	if !changed {
+		return 0
+	}
+	letters, err := cl.DescribeTopic(ctx, info.Name+protocol.DeadLetterSuffix)
+	if err != nil { // most topics have none
+		return 0
+	}
+	before, _ := info.Settings.Get(protocol.SettingRetention)
+	present, _ := letters.Settings.Get(protocol.SettingRetention)
+	next, falls := catalog.FollowedRetention(catalog.Millis(present), catalog.Millis(before), catalog.Millis(after))
+	if !falls {
+		return 0
+	}
+	followed := protocol.TopicSettings{{ID: protocol.SettingRetention, Value: uint64(next.Milliseconds())}}
+	return PreviewSettingsChange(ctx, cl, &letters, followed).Messages
 }
 
 // countExpiredJobs counts the unfinished jobs of all queues that are older than ttl.
@@ -117,7 +139,7 @@ func (r *Removal) add(p *settingrules.Removal) {
 
 // NeedsConsent reports whether the change may remove something that the topic has now.
 func (r *Removal) NeedsConsent() bool {
-	counted := r.Messages + r.ArchiveMessages + r.ExpiredJobs
+	counted := r.Messages + r.ArchiveMessages + r.ExpiredJobs + r.OldLetters
 	return counted > 0 || r.Uncounted > 0 || r.Compacts && r.stored > 0
 }
 
@@ -140,6 +162,10 @@ func (r *Removal) Warnings() (list []string) {
 	}
 	if r.ArchiveMessages > 0 {
 		list = append(list, fmt.Sprintf("this change removes %s from the archive of %s", r.amount(r.ArchiveMessages, r.ArchiveBytes), r.topic))
+	}
+	if r.OldLetters > 0 {
+		list = append(list, fmt.Sprintf("the retention of %s falls too, which removes at most %s; waiting ones stay",
+			r.topic+protocol.DeadLetterSuffix, display.Count(r.OldLetters, "dead letter")))
 	}
 	if r.ExpiredJobs > 0 {
 		jobs := display.Count(r.ExpiredJobs, "unfinished job")

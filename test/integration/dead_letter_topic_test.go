@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/soak"
 )
 
-func TestADeadLetterTopicFollowsOnlyALongerRetention(t *testing.T) {
+func TestADeadLetterTopicFollowsTheRetentionOfItsSource(t *testing.T) {
 	const day = uint64(24 * time.Hour / time.Millisecond)
 	for _, nodes := range soak.Layouts(1, 3) {
 		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
@@ -28,7 +28,14 @@ func TestADeadLetterTopicFollowsOnlyALongerRetention(t *testing.T) {
 			}
 			require.EqualValues(s, 180, afterSetting("c", 90))
 			require.Zero(s, afterSetting("c", 0))
-			require.Zero(s, afterSetting("c", 1), "a user may have chosen to keep the letters for good")
+			require.EqualValues(s, 60, afterSetting("c", 30))
+			require.EqualValues(s, 14, afterSetting("c", 1))
+			require.EqualValues(s, 180, afterSetting("c", 90))
+
+			s.queues["d"] = ensuredQueue(s.T, s.cl, "d", "q", client.DeadLetters("c.dlq"))
+			s.enqueue("d", step("job"))
+			s.take("d", "job", dying)
+			require.EqualValues(s, 180, afterSetting("c", 1), "another topic needs its letters")
 			require.EqualValues(s, 1, afterSetting("c.dlq", 1))
 			require.EqualValues(s, 1, afterSetting("c", 365), "a user has chosen it")
 		})
