@@ -135,3 +135,32 @@ func TestThePreviewOfADeletionCountsTheQueuesOwnDeadLetters(t *testing.T) {
 		a.ok("GET"+q+"/deletion").has("warnings", "[]")
 	})
 }
+
+func TestATopicIsDeletedWithItsDeadLettersOnRequest(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		for _, fate := range []string{"keep", "delete"} {
+			a.createQueueOfNewTopic("")
+			a.fill("t", 1)
+			a.ok("POST"+q+"/messages/dead-letter", `{"messages":["t/0@0"]}`)
+			testenv.Sleep(time.Second)
+			a.ok("GET /v1/topics/t/deletion").has("dead_letter_topic", "t.dlq")
+			bound := a.ok("GET /v1/binding?operation=deleteTopic&topic=t").get("binding")
+			a.ok("DELETE /v1/topics/t?dead_letters=" + fate + "&binding=" + bound)
+			require.Equal(t, fate == "keep", a.do("GET /v1/topics/t.dlq").StatusCode == 200, fate)
+		}
+	})
+}
+
+func TestAListOfJobsCanLeaveOutAFloodingKey(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.createQueueOfNewTopic("")
+		for _, key := range []string{"flood", "flood", "flood", "other", "last"} {
+			a.ok("POST /v1/topics/t/messages?key="+key, "x")
+		}
+		require.NotContains(t, a.ok("GET"+q+"/messages?limit=2").get("messages"), "other")
+		rest := a.ok("GET" + q + "/messages?limit=2&except_key=flood").get("messages")
+		require.Regexp(t, "other.*last", rest)
+		require.NotContains(t, rest, "flood")
+		require.NotContains(t, a.ok("GET"+q+"/messages?except_key=flood&except_key=other").get("messages"), "other")
+	})
+}

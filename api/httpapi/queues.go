@@ -3,11 +3,13 @@ package httpapi
 import (
 	"cmp"
 	"errors"
+	"slices"
 
 	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/api/manage"
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/parse"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -327,7 +329,8 @@ type peekInput struct {
 	queuePath
 	partitionChoice
 	page
-	State string `query:"state" default:"any" enum:"any,ready,leased,retrying"`
+	State  string   `query:"state" default:"any" enum:"any,ready,leased,retrying"`
+	Except []string `query:"except_key" doc:"Leave out the jobs with this key. It can be repeated."`
 	headerChoice
 	partialChoice
 }
@@ -365,7 +368,7 @@ func (p *page) address() (next protocol.Address, err error) {
 }
 
 // peek lists a page of a queue's unsettled messages with their state and content, without leasing them. A search
-// by header also ends after a bounded amount of work, so its page can be empty and still have a cursor.
+// by header or key also ends after a bounded amount of work, so its page can be empty and still have a cursor.
 func peek(a admin, in *peekInput) (queuedMessageList, error) {
 	out, size := queuedMessageList{Messages: []withContent[queuedMessage]{}}, 0
 	from, badAfter := in.address()
@@ -378,19 +381,24 @@ func peek(a admin, in *peekInput) (queuedMessageList, error) {
 		return out, err
 	}
 	selected := jobs.Peek{Topic: in.Topic, Queue: in.Queue, Partitions: partitions, State: in.State, From: from}
-	if pattern == nil {
+	searches := pattern != nil || len(in.Except) > 0
+	wanted := func(r *client.Record) bool {
+		excepted := r != nil && r.Key != nil && slices.Contains(in.Except, string(r.Key))
+		return r != nil && !excepted && pattern.Selects(r.Headers)
+	}
+	if !searches {
 		selected.Most = int64(in.Limit) + 1 // one more tells whether the page is the last
 	}
 	budget := a.searchBudget()
 	var last protocol.Address // that was examined
 	err = selected.Each(a.ctx, a.Client, a.available, func(it jobs.Peeked) (err error) {
-		searchedEnough := pattern != nil && last.Topic != "" && budget.Spent()
+		searchedEnough := searches && last.Topic != "" && budget.Spent()
 		if len(out.Messages) == int(in.Limit) || a.quota.ReplyFull(size) || searchedEnough {
 			return errPageFull
 		}
 		last = protocol.Address{Topic: in.Topic, Partition: it.Partition, Offset: it.Offset}
 		budget.Spend(it.Record)
-		if pattern != nil && (it.Record == nil || !pattern.Selects(it.Record.Headers)) {
+		if searches && !wanted(it.Record) {
 			return nil
 		}
 		m := withContent[queuedMessage]{fields: queuedMessage{Topic: in.Topic, Partition: it.Partition, Offset: it.Offset, State: it.State.String(),

@@ -1,9 +1,9 @@
 // The unsettled messages of a queue, and the actions on them.
 import { boundAt, send } from '../api.js';
-import { ask, badge, button, card, field, h, mono, note, notify, table } from '../dom.js';
+import { ask, badge, button, card, field, h, link, mono, note, notify, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { headerField, keyColumn, searchContinues } from '../headers.js';
-import { content, errorText, outcomeCell, traceLink } from '../message.js';
+import { content, errorText, outcomeCell, preview, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
 import { removalNotes, stateTones } from '../queue.js';
 import { resendButton } from '../resend.js';
@@ -50,7 +50,7 @@ async function purgeAll(view, target) {
   const name = decodeURIComponent(target.split('/').at(-1));
   const result = await ask({
     title: `Purge ${name}`, confirm: 'Purge all', danger: true,
-    body: [view.query.match && note('The search by header does not limit this.', 'warn'),
+    body: [(view.query.match || view.query.except) && note('The search by header or key does not limit this.', 'warn'),
       removalNotes(removal, 'The messages stay in the topic and in other queues, and delayed messages are kept.'),
       field("Type the queue's name to confirm", 'name', { required: true })],
     submit: typed => (typed.name === name ? sendBound('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
@@ -72,8 +72,31 @@ const columns = (view, messages) => [
   [messages.some(m => m.error) ? 'Last error and value' : 'Value', m => outcomeCell(m, errorText(m)), 'wide'],
 ];
 
+// exceptedKeys returns the keys that the list leaves out. The address has them as a JSON array, since a key can be any text.
+function exceptedKeys(view) {
+  try {
+    return [JSON.parse(view.query.except ?? '[]')].flat();
+  } catch {
+    return [];
+  }
+}
+
+// floodNote offers to leave out a key that has most of a page, because its backlog hides the jobs of other keys.
+function floodNote(view, messages) {
+  const sameKey = Map.groupBy(messages.filter(m => m.key), m => m.key);
+  const flood = [...sameKey.values()].find(jobs => jobs.length > 1 && 2 * jobs.length > messages.length);
+  if (!flood) return undefined;
+  const except = JSON.stringify([...exceptedKeys(view), flood[0].key]);
+  return note([`${count(flood.length)} jobs on this page have the key `, preview(flood[0], 'key'), '. ',
+    link(view.href({ except, after: undefined }), 'Show the other keys')]);
+}
+
+const exceptedNote = (view, keys) => keys.length > 0 && note([`The jobs of ${plural(keys.length, 'key')} are left out. `,
+  link(view.href({ except: undefined, after: undefined }), 'Show all keys')]);
+
 export function jobList(view, target, lacks) {
   const { state, match, after } = view.query;
+  const excepted = exceptedKeys(view);
   const detail = m => content(m, [['Published', m.timestamp && time(m.timestamp)], ['Last error', m.error && mono(m.error)], ['Worker', m.holder],
     [m.state === 'leased' ? 'Leased until' : 'Next attempt', m.until && time(m.until)]], resendButton(view, m, lacks));
   const selection = new Selection(address);
@@ -81,12 +104,13 @@ export function jobList(view, target, lacks) {
     button(label, () => act(view, target, selection, verb), { kind: effect && 'danger', denied: lacks('group', right) }));
   return [
     view.filters('Show', field('State', 'state', { value: state, choices: ['any', 'ready', 'leased', 'retrying'] }), headerField(view)),
-    view.live(5, () => view.get(`${target}/messages`, { state, match, after, limit: 50, partial: true }), ({ messages, next, unavailable }) => {
+    exceptedNote(view, excepted),
+    view.live(5, () => view.get(`${target}/messages`, { state, match, except_key: excepted, after, limit: 50, partial: true }), ({ messages, next, unavailable }) => {
       const shown = [selection.column(messages), ...columns(view, messages)];
-      const none = next ? searchContinues : orUnknown({ unavailable }, match ? 'No job matches.' : 'No job is in this state.');
+      const none = next ? searchContinues : orUnknown({ unavailable }, match || excepted.length > 0 ? 'No job matches.' : 'No job is in this state.');
       const bar = selection.bar(buttons());
       bar.hidden = messages.length === 0;
-      return [omitted({ unavailable }), card('Unfinished jobs', [bar, table(shown, messages, none, detail)], view.pager(next),
+      return [omitted({ unavailable }), next && floodNote(view, messages), card('Unfinished jobs', [bar, table(shown, messages, none, detail)], view.pager(next),
         button('Rewind', () => rewind(view, target), { denied: lacks('group', 'delete') }),
         button('Withdraw rewind', () => withdrawRewind(view, target), { denied: lacks('group', 'delete') }),
         button('Purge all', () => purgeAll(view, target), { kind: 'danger', denied: lacks('group', 'delete') }))];
