@@ -255,7 +255,7 @@ func statusOnTheCommandLine(ctx context.Context, e behavior.Endpoint, l behavior
 		command = append(command, "--follow")
 	}
 	if l.Cancel {
-		command, success = []string{"jobs", "cancel", "-o", "json", l.Queue}, "cancelled"
+		command, success = []string{"jobs", "cancel", "--yes", "-o", "json", l.Queue}, "cancelled"
 	}
 	err = runCommand(ctx, e, "", &stdout, append(command, job...)...)
 	if json.Unmarshal(bytes.Replace(stdout.Bytes(), []byte(`"next_attempt":"",`), nil, 1), &s) != nil || l.Wait == 0 && !l.Cancel || s.State == success {

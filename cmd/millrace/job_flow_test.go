@@ -82,7 +82,7 @@ func TestDeadLetterCommandsNameCancelledFlows(t *testing.T) {
 		startAlbum(t, b, nil)
 		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
 		require.NotContains(t, run("dlq ls albums"), "cancelled")
-		run("jobs cancel q orders/0@0")
+		run("jobs cancel q orders/0@0 --yes")
 		require.Contains(t, run("dlq ls albums"), "(cancelled) rejected")
 		require.Contains(t, run("dlq redrive albums --yes"), "put back 0 dead letters of albums, 1 left; skipped 1 step of cancelled flows")
 		require.Contains(t, run("dlq redrive albums --dry-run -o json"), `"cancelled":1`)
@@ -139,7 +139,7 @@ func TestCancelNamesTheStepThatItEnded(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		startAlbum(t, b, nil)
-		require.Regexp(t, `(?s)^albums/0@0 in builder: cancelled.*batch +3 parts, cancelled\n$`, must(t, b, "", "jobs", "cancel", "q", "orders/0@0"))
+		require.Regexp(t, `(?s)^albums/0@0 in builder: cancelled.*batch +3 parts, cancelled\n$`, must(t, b, "", "jobs", "cancel", "q", "orders/0@0", "--yes"))
 		require.Regexp(t, `3 +- +- +- +cancelled +0 +the callback does not run\n$`, must(t, b, "", "jobs", "flow", "q", "orders/0@0"))
 	})
 }
@@ -305,8 +305,11 @@ func TestCommandsCancelAdditionalSuccessorsAndDeadFirstJobs(t *testing.T) {
 		}.start(t, b, "t", "q")
 		require.Regexp(t, `2 successors\n *1\+1 +t/0@2 +q +slow +retrying`, run("jobs flow q t/0@0"))
 		require.Contains(t, talk(b, "", "jobs", "cancel", "q", "t/0@0", "--dry-run").stderr, "would cancel 2 jobs")
+		unconfirmed := talk(b, "", "jobs", "cancel", "q", "t/0@0")
+		require.Equal(t, cli.ExitRuntime, unconfirmed.code)
+		require.Contains(t, unconfirmed.stderr, "add --yes")
 		require.NotContains(t, run("jobs flow q t/0@0"), "cancelled")
-		run("jobs cancel q t/0@0")
+		must(t, b, "q\n", "jobs", "cancel", "q", "t/0@0")
 		require.Regexp(t, `"state":"cancelled".*"also":1`, run("jobs flow q t/0@0 -o json"))
 
 		require.Contains(t, run("jobs cancel q t/0@1"), "cancelled")

@@ -37,7 +37,7 @@ func TestAClosedPipeCostsUnstartedMessagesNoAttempt(t *testing.T) {
 		return cmd.ProcessState.Sys().(syscall.WaitStatus), stderr.String()
 	}
 
-	status, stderr := consume("--queue", "print")
+	status, stderr := consume("--queue", "print", "--auto-ack")
 	require.Equal(t, syscall.SIGPIPE, status.Signal(), stderr)
 	require.Contains(t, p.ask("subs", "show", "t", "print", "-o", "json").stdout, `{"accepted":8,"ready":8,"leased":0,"retrying":0,`)
 
@@ -104,7 +104,7 @@ func TestAPipeOrAClosedOutputSettlesNothingByDefault(t *testing.T) {
 	p := launchBroker(t, t.TempDir())
 	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a", "b").code)
 	for _, mode := range []string{"--queue", "--group"} {
-		for _, output := range []string{"| cat", ">&-", "> /dev/null"} {
+		for _, output := range []string{"| cat", "-n 2 | cat | false", ">&-", "> /dev/null"} {
 			script := `"$0" consume t -a "$1" "$2" name --idle 1s ` + output
 			printed, _ := exec.CommandContext(t.Context(), "sh", "-c", script, system.Binary(t), p.ports.Client, mode).CombinedOutput()
 			require.Contains(t, string(printed), "--exec CMD", "%s %s", mode, output)

@@ -61,7 +61,7 @@ var scenarios = map[string]scenario{
 			millrace cluster backup cluster.tar
 			millrace topics rm invoices --yes
 			millrace produce invoices --key k recent`,
-		after: `test "$(millrace consume invoices --queue billing -n 2 --format "%v\n" | xargs)" = "saved recent"`},
+		after: `test "$(millrace consume invoices --queue billing -n 2 --auto-ack --format "%v\n" | xargs)" = "saved recent"`},
 	"Undo a purge": {members: []int{1, 2, 3}, kept: 3,
 		before: `millrace topics create invoices --partitions 3
 			millrace subs create invoices billing

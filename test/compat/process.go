@@ -30,14 +30,22 @@ type result struct {
 func run(binary, dir string, env []string, stdin string, args ...string) (result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	var stdout, stderr bytes.Buffer
+	// The output is a file, because consume refuses a pipe without a flag that release 0.10.0 lacks.
+	stdout, err := os.CreateTemp("", "stdout")
+	if err != nil {
+		return result{}, err
+	}
+	defer os.Remove(stdout.Name())
+	defer stdout.Close()
+	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Dir, cmd.Env = dir, append([]string{"HOME=" + dir, "PATH=/usr/bin:/bin"}, env...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), stdout, &stderr
 	if err := cmd.Run(); err != nil && (cmd.ProcessState == nil || !cmd.ProcessState.Exited()) {
 		return result{}, fmt.Errorf("%v: %w: %s", args, err, &stderr)
 	}
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}, nil
+	printed, err := os.ReadFile(stdout.Name())
+	return result{cmd.ProcessState.ExitCode(), string(printed), stderr.String()}, err
 }
 
 // adminPassword is the password of the user admin of a server.

@@ -539,8 +539,12 @@ const attemptsAtTimeout = 5
 func (s *session) command(binary, line string) (got result, err error) {
 	args := strings.Fields(s.expand(line) + " -q")
 	code, endsAtTimeout := codesAtTimeout[line]
+	var answer string
+	if strings.HasPrefix(line, "jobs cancel ") { // it asks before it ends a flow, and release 0.10.0 has no --yes
+		answer = args[2] + "\n"
+	}
 	for range attemptsAtTimeout {
-		got, err = run(binary, s.dir, s.env, "", args...)
+		got, err = run(binary, s.dir, s.env, answer, args...)
 		if err != nil || !endsAtTimeout || strings.Contains(got.stderr, code) {
 			break
 		}

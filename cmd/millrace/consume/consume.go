@@ -67,14 +67,15 @@ var Command = cli.Command{
 		"# Exit codes\n" +
 		"3: the topic was deleted while it was read, even if it was created again.\n" +
 		"4: nothing arrived for --timeout. With --follow or --idle, this applies only if --timeout is given.\n" +
-		"5: the connection was lost for --timeout.\n" +
+		"5: the connection was lost for --timeout, or the broker did not answer a ping within 3 s when --timeout or --idle " +
+		"ended the wait, so that unread messages may be waiting.\n" +
 		"6: the log is damaged. With --skip-corrupt it reports and skips the damage, and exits 6 at the end.\n" +
 		"If a partition is read-only because part of its log is missing, it also exits 6 once nothing more arrives, " +
 		"unless it got its -n messages. The same holds with -g and --queue. See millrace repair.",
 	Prepare: `seq 1 3 | sed s/^/hi/ | millrace produce orders -q`,
 	Examples: "millrace consume orders --from start -n 2 # the first two, waiting for them if needed\n" +
 		"millrace consume orders --from -15m --to end -f '%t/%p@%o %k=%s\\n' # the last 15 minutes, in a custom format\n" +
-		"millrace consume orders -g billing --to end # as a member of a consumer group\n" +
+		"millrace consume orders -g billing --to end > orders.txt # as a member of a consumer group\n" +
 		"millrace consume orders --queue mailers --exec 'grep -q hi' -n 1 # as a queue worker; exit code 0 acknowledges",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var o consumeOptions

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestUnlimitedPrintingIsRefusedWhereItCanLoseMessages(t *testing.T) {
+func TestPrintingIsRefusedWhereItCanLoseMessages(t *testing.T) {
 	r, pipe, err := os.Pipe()
 	require.NoError(t, err)
 	defer r.Close()
@@ -23,9 +23,13 @@ func TestUnlimitedPrintingIsRefusedWhereItCanLoseMessages(t *testing.T) {
 	require.ErrorContains(t, new(consumeOptions).checkOutput(pipe), "into a pipe")
 	require.ErrorContains(t, new(consumeOptions).checkOutput(null), "closed or discarded")
 	require.NoError(t, new(consumeOptions).checkOutput(file))
+	for name, o := range map[string]*consumeOptions{"-n 2": {maxMessages: 2}, "--to": {to: "end"}} {
+		require.ErrorContains(t, o.checkOutput(pipe), "into a pipe", name)
+		require.ErrorContains(t, o.checkOutput(null), "closed or discarded", name)
+		require.NoError(t, o.checkOutput(file), name)
+	}
 	for name, o := range map[string]*consumeOptions{
-		"-n":         {maxMessages: 1},
-		"--to":       {to: "end"},
+		"-n 1":       {maxMessages: 1},
 		"--exec":     {exec: "cat"},
 		"--auto-ack": {autoAck: true},
 		"--no-ack":   {queue: queueOptions{noAck: true}},

@@ -77,7 +77,7 @@ var CancelCommand = cli.Command{
 		"For a job that was redriven, the copy is cancelled.\n" +
 		"# Flows\n" +
 		"For a job that has continued, the current step of its flow is cancelled, or the unfinished parts and the callback " +
-		"of its batch. If that ends several jobs, the command asks for the queue's name at a terminal, unless --yes is given. " +
+		"of its batch. If that ends several jobs, the command asks for the queue's name on standard input, unless --yes is given. " +
 		"Cancelling a part ends only that part, and the callback still runs.\n" +
 		"# Exit codes\n" +
 		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",

@@ -23,8 +23,7 @@ func (x cancellation) run(ctx context.Context, c *cli.Call, t target) error {
 	if err != nil {
 		return err
 	}
-	// A script cancels as a program does, which knows what its job has started.
-	if x.agree.Dry || cli.IsTerminal(c.Stdin) {
+	if !x.agree.Given() {
 		if ok, err := x.confirm(ctx, c, q, t); !ok {
 			return err
 		}

@@ -23,6 +23,9 @@ func ConsentFlags(fs *flag.FlagSet, done string) *Consent {
 	return &a
 }
 
+// Given reports whether the action proceeds without a question.
+func (a *Consent) Given() bool { return a.yes && !a.Dry }
+
 // Ask prints what, which describes an irreversible action, and asks the user to confirm by typing name; ok means to
 // proceed. With --yes it proceeds without asking. With --dry-run it returns false and no error, so that the caller can
 // report what it would have done.
@@ -30,7 +33,7 @@ func ConsentFlags(fs *flag.FlagSet, done string) *Consent {
 // Errors: the answer is missing or is not the name.
 func (a *Consent) Ask(c *cli.Call, name, what string) (ok bool, err error) {
 	if a.Dry || a.yes {
-		return a.yes && !a.Dry, nil
+		return a.Given(), nil
 	}
 	fmt.Fprintf(c.Stderr, "%s\nType %s to continue: ", what, name)
 	line, err := bufio.NewReader(io.LimitReader(c.Stdin, 4*protocol.MaxName)).ReadString('\n')

@@ -12,7 +12,7 @@ trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 # since VERSION: succeeds for that release and later ones.
 since() { printf '%s\n' "$1" "$version" | sort -CV; }
 
-m() { "$bin" "$@" -q >/dev/null; }
+m() { "$bin" "$@" -q >"$work/discarded"; } # consume refuses the null device
 
 # await COMMAND...: repeats the command until it succeeds, for 20 s at most.
 await() {
