@@ -67,7 +67,10 @@ type RedriveStats struct {
 //
 // A letter is removed and its copy is stored in one transaction, so no crash loses it or moves it twice. A letter of
 // about 4 MiB or more, or one that exceeds max_message_bytes, does not fit a transaction. It is removed once its copy is
-// durable, and a crash in between repeats the copy. When ctx ends, Redrive waits up to 3 s for the letters that it is
+// durable. A crash in between repeats a job's copy. A group's copy gets the header x-redrive-of if there is room, by which
+// the next redrive finds it and sends no other; that needs the right to read the topic.
+//
+// When ctx ends, Redrive waits up to 3 s for the letters that it is
 // moving. Letters that arrive meanwhile, or that another consumer holds, are left
 // for the next call. Several calls at once share the letters. On a topic at its max_backlog it waits
 // as a producer with WaitOnBacklog does. Once that has timed out, it does not wait for the topic again: it moves

@@ -93,6 +93,7 @@ func (r *redrive) message(ctx context.Context, rec *wire.Record) (producer.Messa
 	target := r.target(ctx, m.Topic)
 	original, count := jobwire.CutRedriven(original) // the count of earlier redrives, which is added again below, one higher
 	m.Headers = producer.HeaderList(original)
+	r.nameLetter(&m, rec, target)
 	// If the counter does not fit, a step of a flow drops its origin header, which the broker added after it had
 	// checked the size.
 	if !target.addCounter(&m, count+1, r.returnsToOrigin(rec)) && flow.IsStep(original) {
@@ -104,9 +105,14 @@ func (r *redrive) message(ctx context.Context, rec *wire.Record) (producer.Messa
 
 // addCounter adds the header x-redriven to m, unless that would make the message too large.
 func (t destination) addCounter(m *producer.Message, count uint64, isOrigin bool) (added bool) {
+	return t.addIfRoom(m, producer.Header{Name: jobwire.HeaderRedriven, Value: strconv.AppendUint(nil, count, 10)}, isOrigin)
+}
+
+// addIfRoom adds a header to m, unless that would make the message too large.
+func (t destination) addIfRoom(m *producer.Message, h producer.Header, isOrigin bool) (added bool) {
 	fit := t.fit(m, isOrigin)
-	m.Headers = append(m.Headers, producer.Header{Name: jobwire.HeaderRedriven, Value: strconv.AppendUint(nil, count, 10)})
-	fits := fit != doesNotFit && t.fit(m, isOrigin) == fit // the counter must not need another form of compression
+	m.Headers = append(m.Headers, h)
+	fits := fit != doesNotFit && t.fit(m, isOrigin) == fit // the header must not need another form of compression
 	if producer.HeadersSize(m.Headers) > protocol.MaxHeaders || !fits {
 		m.Headers = m.Headers[:len(m.Headers)-1]
 		return false

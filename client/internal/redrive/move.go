@@ -45,9 +45,13 @@ func (r *redrive) move(ctx context.Context, d *queue.Delivery) error {
 	// Build the copy and choose its producer.
 	var m producer.Message
 	var p *producer.Producer
+	var earlierCopy string
 	if !r.o.Drop {
 		if m, err = r.message(ctx, d.Record); err == nil {
 			p, err = r.producer(ctx, &m, d.Record)
+		}
+		if err == nil {
+			earlierCopy, err = r.findEarlierCopy(ctx, &m, d.Record)
 		}
 		if err != nil {
 			r.fail(d, letterError(d.Record, err))
@@ -65,29 +69,31 @@ func (r *redrive) move(ctx context.Context, d *queue.Delivery) error {
 	if p != nil && p.Config().Oversized {
 		r.awaitMoves(ctx)
 		defer r.awaitMoves(ctx)
-	} else if !r.o.Drop && m.Size() <= maxAtomicLetter {
+	} else if !r.o.Drop && earlierCopy == "" && m.Size() <= maxAtomicLetter {
 		return r.addToBatch(ctx, d, p, m)
 	}
 	// Publish the copy, and ack the letter once the copy is stored.
 	r.keepKeyOrder(ctx, p, m.Key)
 	r.sent++
 	r.inFlight++
-	ack := func(stored producer.Ack, err error) {
+	ack := func(reason string, err error) {
 		if err == nil {
-			reason := jobwire.ReasonDropped
-			if !r.o.Drop {
-				reason = jobwire.ReasonRedriven + stored.String()
-			}
 			err = d.Submit(protocol.SettleAck, 0, reason, func(err error) { r.moved(m.Topic, d, err) })
 		}
 		if err != nil {
 			r.moved(m.Topic, d, err)
 		}
 	}
-	if r.o.Drop {
-		ack(producer.Ack{}, nil)
-	} else if err := p.Async(ctx, &m, producer.Recipient{Callback: producer.CallbackFunc(ack)}); err != nil {
-		r.moved(m.Topic, d, err)
+	switch {
+	case r.o.Drop:
+		ack(jobwire.ReasonDropped, nil)
+	case earlierCopy != "":
+		ack(jobwire.ReasonRedriven+earlierCopy, nil)
+	default:
+		onStored := func(stored producer.Ack, err error) { ack(jobwire.ReasonRedriven+stored.String(), err) }
+		if err := p.Async(ctx, &m, producer.Recipient{Callback: producer.CallbackFunc(onStored)}); err != nil {
+			r.moved(m.Topic, d, err)
+		}
 	}
 	return ctx.Err()
 }

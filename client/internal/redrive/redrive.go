@@ -41,6 +41,7 @@ type Admin interface {
 	DescribeSubscription(ctx context.Context, topic, name string) (protocol.SubscriptionInfo, error)
 	Subscriptions(ctx context.Context, topic string) iter.Seq2[protocol.SubscriptionInfo, error]
 	Peek(ctx context.Context, topic string, partition uint32, name string, state protocol.MessageState, from uint64) iter.Seq2[protocol.PeekItem, error]
+	Trace(ctx context.Context, topic string, m protocol.Trace) iter.Seq2[protocol.TraceEvent, error]
 	Committed(ctx context.Context, group, topic string, partitions ...uint32) ([]protocol.GroupStart, error)
 }
 
