@@ -55,6 +55,9 @@ func (t *Topic) declareSubscription(ctx context.Context, spec *protocol.Subscrip
 // redefineSubscription is alterSubscription for a complete declaration, which can also remove stored settings.
 func (t *Topic) redefineSubscription(ctx context.Context, s *subscription, declared *protocol.SubscriptionSpec) error {
 	next, err := t.queueRules().ChangedQueue(&s.spec, declared, true)
+	if err == nil {
+		err = t.requireLevelFor(&next)
+	}
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/cluster/meta"
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/partition"
 	"github.com/millrace-mq/millrace/internal/display"
@@ -178,6 +179,15 @@ func (t *Topic) queueRules() settingrules.QueueTopic {
 	return settingrules.QueueTopic{Name: t.name, TTL: t.Settings().TTL}
 }
 
+// requireLevelFor refuses the definition of a queue that a node with an older release would not accept.
+func (t *Topic) requireLevelFor(spec *protocol.SubscriptionSpec) error {
+	const oncePerMinute = 24 * 60 // the setting counts for each day
+	if rate := spec.Settings.Get(protocol.SettingKeyRate); rate == 0 || rate >= oncePerMinute {
+		return nil
+	}
+	return t.broker.RequireLevel(meta.LevelSlowKeyRates)
+}
+
 // checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with. skips may be nil.
 func (t *Topic) checkQueuesAllow(ttl time.Duration, skips func(queue string) bool) error {
 	t.subs.mu.Lock()
@@ -196,6 +206,9 @@ func (t *Topic) checkQueuesAllow(ttl time.Duration, skips func(queue string) boo
 // createSubscription creates a subscription with the defaults that spec omits. It is called within an edit.
 func (t *Topic) createSubscription(ctx context.Context, spec *protocol.SubscriptionSpec) error {
 	full, err := t.queueRules().NewQueue(spec)
+	if err == nil {
+		err = t.requireLevelFor(&full)
+	}
 	if err != nil {
 		return err
 	}
@@ -384,6 +397,9 @@ func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSp
 // keep their values, and so does a pause. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
 	next, err := t.queueRules().ChangedQueue(&s.spec, changes, false)
+	if err == nil {
+		err = t.requireLevelFor(&next)
+	}
 	if err != nil {
 		return err
 	}

@@ -173,7 +173,7 @@ func Rate(n int, period time.Duration) QueueOption {
 	return rateSetting(protocol.SettingRate, n, period)
 }
 
-// KeyRate is [Rate] for each key, such as a tenant. It is at least one a minute.
+// KeyRate is [Rate] for each key, such as a tenant. It is at least one an hour.
 func KeyRate(n int, period time.Duration) QueueOption {
 	return rateSetting(protocol.SettingKeyRate, n, period)
 }

@@ -19,7 +19,6 @@ import (
 
 // adviceFollowedElsewhere has the tests that follow advice outside the tables.
 var adviceFollowedElsewhere = map[string]string{
-	"behind, with keys and values":            "TestRemovingATopicNamesTheDeadLettersThatStay",
 	"by storing the offset %d":                "TestStoringAnOffsetSkipsARecordThatHoldsUpItsPartition",
 	"make it return client.Dead":              "TestAGroupsFailuresOutlastTheLossOfEachNode",
 	"cancel the leased jobs, or withdraw":     "TestARewindBehindALongJobIsReportedAndWithdrawn",
@@ -85,7 +84,7 @@ var settingAdvice = []adviceCase{
 	conflict("set key_in_flight, or", "backoff_frees_key=yes", "1"),
 	conflict("set latest=no or inherit_key=no", "latest=yes inherit_key=yes", ""),
 	conflict("set latest=yes or quiet=0", "quiet=1s", ""),
-	conflict("set key_rate=1/m", "key_rate=1/h", ""),
+	conflict("set key_rate=1/h", "key_rate=1/d", ""),
 	{"shorten quiet, or raise ttl", func(u *user) {
 		u.run("topics create t ttl=2s")
 		u.try("queues create t q latest=yes quiet=2s")

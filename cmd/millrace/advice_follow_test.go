@@ -21,11 +21,12 @@ import (
 var (
 	queueFiles = regexp.MustCompile(`^(` + strings.Join([]string{
 		`broker/(cluster_node_)?(subscription|filter|own_events)`,
-		`client/(emit|filter|flow|job|purge|queue|redrive|rewind)`,
+		`client/(emit|filter|flow|internal/redrive/|job[^t]|jobtrack/cancelled|queue|redrive|rewind|subscription_admin)`,
 		`cmd/millrace/(consume/queue|queues/(dead|job|queue)|verb/matchflag)`,
-		`api/(deadletter/|httpapi/filters)`,
+		`api/httpapi/filters`,
+		`broker/diagnosis/activity/`,
 		`broker/partition/(backlog|filter|flows/|operator|rewind)`,
-		`protocol/(activity/|flow/|jobtrack/cancelled|jobwire/(backfill|delayed_job)|settingrules/(queue|filter|start|revision))`,
+		`protocol/(flow/|jobwire/(backfill|delayed_job)|settingrules/(queue|filter|start|revision))`,
 	}, "|") + `)`)
 	queueCommands = regexp.MustCompile(`millrace (dlq|jobs|queues) `)
 )

@@ -78,7 +78,7 @@ type productSource struct {
 
 const repository = "../.."
 
-var notProduct = regexp.MustCompile(`(^|/)(\.\w+|bench|examples|docs|site|bin|dist|node_modules|testdata|testenv|sim|compat|tests?)$|_gen\.go$`)
+var notProduct = regexp.MustCompile(`(^|/)(\.\w+|bench|examples|docs|site|bin|dist|node_modules|testdata|testenv|sim|compat|tests)$|_gen\.go$`)
 
 var readSource = sync.OnceValues(func() (*productSource, error) {
 	source := &productSource{declared: map[string]bool{}, tests: map[string]bool{}}
@@ -99,7 +99,7 @@ var readSource = sync.OnceValues(func() (*productSource, error) {
 		switch {
 		case strings.HasSuffix(file, "_test.go"):
 			source.addTests(string(content))
-		case strings.HasSuffix(filepath.Dir(file), "test"): // test support
+		case strings.HasSuffix(filepath.Dir(file), "test"), strings.Contains("/"+file, "/test/"): // test support
 		case filepath.Ext(file) == ".go":
 			return source.addGo(file, content)
 		default:

@@ -17,9 +17,9 @@ import (
 // DeadLetterQueue is the queue of a dead-letter topic that redrives use.
 const DeadLetterQueue = "dead-letters"
 
-// minKeyRate is 1/m, as a count for each day. It bounds how long a key is remembered, and how long it waits after a
+// minKeyRate is 1/h, as a count for each day. It bounds how long a key is remembered, and how long it waits after a
 // restart.
-const minKeyRate = 24 * 60
+const minKeyRate = 24
 
 // IsLastStop reports whether a queue of the topic holds dead letters and has no dead-letter topic for them. A letter
 // that ran out of attempts there would be lost, so the queue's max_attempts does not apply.
@@ -80,8 +80,8 @@ func CheckQueue(queue string, s protocol.SubscriptionSettings, ttl time.Duration
 	case on(protocol.SettingQuiet) && !on(protocol.SettingLatest):
 		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")
 	case on(protocol.SettingKeyRate) && s.Get(protocol.SettingKeyRate) < minKeyRate:
-		return refuse("key_rate cannot be below 1/m, because every key waits for one interval after a restart",
-			"set key_rate=1/m")
+		return refuse("key_rate cannot be below 1/h, because every key waits for one interval after a restart",
+			"set key_rate=1/h")
 	}
 	if err := CheckTTL(queue, s, ttl); err != nil {
 		return err

@@ -115,10 +115,10 @@ var Queue = [...]Row{
 		Text: "messages leased to one consumer at a time, per partition"},
 	{ID: 263, Name: "disconnect_timeout", Type: duration, Max: 1 << 53, Zero: "never", Always: true,
 		Risk: Risk{Harm: Removes, If: Tightened},
-		Text: "the queue is removed after this long without a consumer, checked every 10 s"},
+		Text: "the queue is removed after this long without a consumer, unless it is paused; checked every 10 s"},
 	{ID: 264, Name: "ordered", Type: onOff, Max: 1, Zero: "no", Always: true,
 		Risk: Risk{Harm: Weakens, If: Lowered},
-		Text: "at most one message of a key is leased at a time, in order"},
+		Text: "at most one message of a key is leased at a time, in order; on the queue dead-letters, a redrive can then pass over at most consumer_in_flight letters"},
 	{ID: 265, Name: "strict_lanes", Type: onOff, Max: 1, Zero: "weighted", Always: true,
 		Text: "a lower priority waits while a higher one has messages"},
 	{ID: 266, Name: "lease_committed", Type: onOff, Max: 1, Zero: "no", Always: true,
@@ -158,7 +158,7 @@ var Queue = [...]Row{
 		Text:    "the application's number for these settings, the filter and the dead-letter topic; a request with a lower one changes nothing",
 		Warning: "Instances of the application that declare a lower revision can no longer change the settings. With 0, all can."},
 	{ID: 278, Name: "key_rate", Type: rate, Max: 1_000_000 * 24 * 3600, Zero: "no limit",
-		Text: "deliveries of one key to all workers together, such as 2/s; at least 1/m"},
+		Text: "deliveries of one key to all workers together, evenly spaced, such as 2/s or 1000/d; at least 1/h"},
 }
 
 // The ids of the fields that travel among the settings, but that users do not write as settings.

@@ -19,6 +19,9 @@ const LevelDelayedCancels Level = 10
 // would refuse every message of its topic.
 const LevelRefinedSchemaIDs Level = 10
 
+// LevelSlowKeyRates allows a key_rate below 1/m. Release 0.10.0 would refuse every other change of such a queue.
+const LevelSlowKeyRates Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 
