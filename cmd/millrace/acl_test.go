@@ -179,3 +179,15 @@ func TestAReplayPassesTheDenyRulesOfItsSourceToANewTopic(t *testing.T) {
 		require.Equal(t, "public\n", c.as("analyst", "consume open-copy").stdout)
 	})
 }
+
+func TestADeniedProduceNamesTheRightWrite(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := startACLCluster(t)
+		c.admin("user add --new-password - app")
+		for _, line := range []string{"produce orders x", "produce orders x --count 2", "produce orders x --atomic"} {
+			got := c.as("app", line)
+			require.Contains(t, got.stderr, "needs the right write on", line)
+			require.Equal(t, "acl add app write topic:orders", strings.TrimSpace(c.hintIn(got)), line)
+		}
+	})
+}

@@ -69,7 +69,7 @@ func TestFirstAdminIsCreatedOffline(t *testing.T) {
 
 	got = ask(app, "produce", "orders", "x")
 	require.Equal(t, cli.ExitRuntime, got.code)
-	require.Contains(t, got.stderr, "millrace acl add app RIGHT topic:orders")
+	require.Contains(t, got.stderr, "millrace acl add app write topic:orders")
 	require.Equal(t, cli.ExitOK, ask(root, "acl", "add", "app", "create,write,read", "topic:ord*").code)
 	got = ask(app, "produce", "orders", "x")
 	require.Equal(t, cli.ExitOK, got.code, got.stderr)

@@ -263,7 +263,7 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (meta topicMeta
 		return nil, err
 	})
 	if err != nil {
-		return meta, fmt.Errorf("client: transaction: topic %s: %w", topic, err)
+		return meta, fmt.Errorf("client: transaction: topic %s: %w", topic, namingWrite(err))
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()

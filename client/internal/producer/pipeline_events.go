@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -94,7 +95,7 @@ func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 	probed := l.probe // this OPEN was to learn the number of partitions, for which messages may be waiting
 	final := err != nil && !wire.Retriable(err)
 	if final {
-		err = fmt.Errorf("client: open %s/%d: %w", l.topic.name, l.partition, err)
+		err = fmt.Errorf("client: open %s/%d: %w", l.topic.name, l.partition, namingWrite(err))
 	}
 	switch {
 	case err == nil:
@@ -435,4 +436,17 @@ func (l *pipeline) abort(reason error) {
 	}
 	l.queued = 0
 	l.unlockAndAct()
+}
+
+// namingWrite makes the refusal of a producer's OPEN name the right write. The broker names every right that allows an
+// OPEN, because it does not know what the handle is for.
+func namingWrite(err error) error {
+	refusal, ok := errors.AsType[*protocol.Error](err)
+	if !ok || refusal.Code != protocol.Denied {
+		return err
+	}
+	exact := *refusal
+	exact.Detail = strings.Replace(exact.Detail, "one of the rights read, write and describe", "the right write", 1)
+	exact.Hint = strings.Replace(exact.Hint, " RIGHT ", " write ", 1)
+	return &exact
 }
