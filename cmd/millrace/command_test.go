@@ -141,7 +141,7 @@ func TestOfflineCommandsRejectConnectionFlags(t *testing.T) {
 func TestBareProgramListsTheCommandsAndHelpHasTopics(t *testing.T) {
 	got := runLine(commands, nil)
 	require.Equal(t, cli.ExitOK, got.code)
-	require.Contains(t, got.stdout, "topics create")
+	require.Contains(t, got.stdout, "produce, consume")
 	require.Contains(t, runLine(commands, nil, "help", "positions").stdout, "2026-11-30T10:00:00Z")
 	require.Contains(t, runLine(commands, nil, "help", "format").stdout, "%t topic")
 }

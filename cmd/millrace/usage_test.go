@@ -14,13 +14,39 @@ import (
 )
 
 func TestHelpListsEveryCommandUnderAHeading(t *testing.T) {
-	text := runLine(commands, nil, "help").stdout
+	text := runLine(commands, nil, "help", "all").stdout
 	require.Regexp(t, `(?s)Getting started:.*  produce .*Queues and jobs:.*  queues ls .*Benchmarks:`, text)
 	require.NotContains(t, text, "Other commands")
 	for _, cmd := range commands {
 		require.Equal(t, !cmd.Hidden, strings.Contains(text, "\n  "+strings.Replace(cmd.Name, "subs ", "queues ", 1)+"  "), cmd.Name)
 	}
 	require.Contains(t, runLine(commands, nil, "help", "-o", "json").stdout, `"subs ls"`)
+}
+
+func TestHelpFitsOnOneScreenAndNamesTheRest(t *testing.T) {
+	for _, args := range [][]string{{}, {"help"}, {"--help"}} {
+		got := runLine(commands, nil, args...)
+		screen := got.stdout + got.stderr
+		require.Less(t, strings.Count(screen, "\n"), 24, "the prompt needs a line too")
+		for line := range strings.SplitSeq(screen, "\n") {
+			require.LessOrEqual(t, len(line), 80, line)
+		}
+		require.Regexp(t, `(?s)produce, consume.*queues.*millrace help all.*positions`, screen)
+	}
+}
+
+func TestNamesFromOtherBrokersGetASuggestion(t *testing.T) {
+	for line, meant := range map[string]string{
+		"publish t a":                            "produce",
+		"help publish":                           "produce",
+		"subscribe t":                            "consume",
+		"topics create t retention.ms=1000":      "retention",
+		"topics set t delete.retention.ms=1000":  "delete_retention",
+		"topics create t cleanup.policy=compact": "cleanup",
+		"topics create t --retention-ms 1000":    "--retention",
+	} {
+		require.Contains(t, runLine(commands, nil, strings.Fields(line)...).stderr, "did you mean "+meant+"?", line)
+	}
 }
 
 func TestQueuesIsANameForSubs(t *testing.T) {

@@ -1,6 +1,7 @@
 package parse
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -16,9 +17,20 @@ func Suggestion(word string, names []string) string {
 // Nearest returns the name that word was most likely meant to be, or "". That is the name with the fewest inserted,
 // removed or replaced bytes, at most two and fewer than half of the word. A word without a dot is also compared with
 // the last part of dotted names. Ties go to the name with the longest common prefix and suffix, and then to the
-// first.
+// first. If no name is near, a word that ends like a setting of Kafka, such as retention.ms, is tried without that end.
 func Nearest(word string, names []string) string {
 	word = strings.ToLower(word)
+	best := nearest(word, names)
+	if stem := kafkaSuffix.ReplaceAllString(word, ""); best == "" && stem != word {
+		return nearest(stem, names)
+	}
+	return best
+}
+
+var kafkaSuffix = regexp.MustCompile(`[._-](ms|policy|type)$`)
+
+// nearest is Nearest for a word in lower case, as it is.
+func nearest(word string, names []string) string {
 	best, bestDistance, bestCommon := "", min(2, len(word)/2)+1, 0
 	for _, name := range names {
 		if name == "" {

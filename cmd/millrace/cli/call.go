@@ -72,7 +72,7 @@ func (c *Call) globals(fs *flag.FlagSet) {
 
 // brokerFlags registers the flags of commands that connect to a broker.
 func (c *Call) brokerFlags(fs *flag.FlagSet) {
-	fs.StringVar(&c.Addr, "addr", c.Getenv("MILLRACE_ADDR", client.DefaultAddr), "`HOST:PORT` of the broker, or a comma-separated list of cluster nodes; the default port is 7654 (environment: MILLRACE_ADDR)")
+	fs.StringVar(&c.Addr, "addr", c.Getenv("MILLRACE_ADDR", client.DefaultAddr), "`HOST:PORT` of the broker, or a comma-separated list of cluster nodes; the default port is 7654, and IPv6 is written [::1]:7654 (environment: MILLRACE_ADDR)")
 	Alias(fs, "a", "addr")
 	DurationVar(fs, &c.Timeout, "timeout", defaultTimeout, "wait at most `DURATION` for a response from the broker; 0 = no limit")
 	fs.StringVar(&c.context, "context", "", "connect with the context `NAME`; see millrace context (environment: MILLRACE_CONTEXT)")

@@ -138,7 +138,21 @@ func (c *Call) find(args []string) (Command, []string, error) {
 		}
 		return Command{}, nil, Usagef("%s needs one of: %s", word, strings.Join(verbs, ", "))
 	}
-	return Command{}, nil, Usagef("unknown command %q%s; millrace help lists the commands", word, Suggestion(word, c.firstWords(), ""))
+	return Command{}, nil, Usagef("unknown command %q%s; millrace help lists the commands", word, suggestCommand(word, c.firstWords()))
+}
+
+// foreignCommands are the words that other brokers have for commands.
+var foreignCommands = map[string]string{
+	"publish": "produce", "pub": "produce", "send": "produce", "enqueue": "produce",
+	"subscribe": "consume", "receive": "consume", "read": "consume", "tail": "consume",
+}
+
+// suggestCommand is Suggestion for the first word of a command.
+func suggestCommand(word string, names []string) string {
+	if ours := foreignCommands[word]; slices.Contains(names, ours) {
+		return "; did you mean " + ours + "?"
+	}
+	return Suggestion(word, names, "")
 }
 
 // withoutName handles a command line without a command name. An empty one or a help flag selects help, and --version

@@ -176,7 +176,7 @@ func TestHelpIsReachableInEveryWay(t *testing.T) {
 	for _, line := range []string{"", "help", "--help", "-h"} {
 		got := runLine(testTable, nil, strings.Fields(line)...)
 		require.Equal(t, ExitOK, got.code, line)
-		require.Contains(t, got.stdout, "topics ls", line)
+		require.Regexp(t, `Topics +topics\n`, got.stdout, line)
 	}
 	for _, line := range []string{"help topics", "topics --help"} {
 		got := runLine(testTable, nil, strings.Fields(line)...)
@@ -324,5 +324,5 @@ func TestHelpExplainsTopics(t *testing.T) {
 	table := []Command{sendCommand, HelpWith(Topic{Name: "positions", Summary: "Where to begin", Text: "start\nend"})}
 	require.Contains(t, runLine(table, nil, "help", "positions").stdout, "Where to begin.\n\nstart\nend\n")
 	require.Contains(t, runLine(table, nil, "help", "postions").stderr, "did you mean positions?")
-	require.Contains(t, runLine(table, nil, "help").stderr, "millrace help positions: Where to begin.")
+	require.Contains(t, runLine(table, nil, "help", "all").stderr, "millrace help positions: Where to begin.")
 }

@@ -17,9 +17,11 @@ func Document(table []Command, topics ...Topic) string {
 		"progress to standard error. With `-o json` every command prints one JSON object per line, and errors go to standard " +
 		"error as `{\"error\":\"…\",\"code\":\"UNKNOWN_TOPIC\",\"exit\":3}`.\n" +
 		"\n" +
-		"`millrace subs` is an alias of `millrace queues`.\n\n" +
+		"`millrace subs` is an alias of `millrace queues`. You can write `list` for `ls`, `describe` for `show`, and " +
+		"`delete` or `remove` for `rm`.\n\n" +
 		"A flag that is marked repeatable collects its values. Any other flag is refused if it is given with different " +
-		"values. An empty value is refused, unless the flag's description gives it a meaning.\n\n")
+		"values. An empty value is refused, unless the flag's description gives it a meaning. So is a flag that is followed " +
+		"by another flag in place of its value; if that is the value, join them, as in `--key=-n`.\n\n")
 	b.WriteString("## Flags of every command\n\n")
 	writeFlagTable(&b, globalFacts())
 	b.WriteString("## Flags of commands that connect to a broker\n\nOther commands refuse them.\n\n")

@@ -28,12 +28,13 @@ func HelpWith(topics ...Topic) Command {
 	}
 	return Command{
 		Name:    "help",
-		Args:    "[COMMAND | TOPIC]",
+		Args:    "[all | COMMAND | TOPIC]",
 		MaxArgs: 2,
 		Summary: "List the commands, or explain one",
 		Help:    strings.TrimSuffix(help, "\n"),
 		Offline: true,
-		Examples: `millrace help # all commands
+		Examples: `millrace help # an overview
+millrace help all # every command, with its purpose
 millrace help topics create # one
 millrace help positions # what --from and --to take`,
 		Setup: func(*flag.FlagSet) RunFunc {
@@ -45,8 +46,15 @@ millrace help positions # what --from and --to take`,
 				if i := slices.Index(names, name); i >= 0 {
 					return c.printTopic(topics[i])
 				}
+				if name == "" && c.Output.String() == string(OutputText) {
+					_, err := io.WriteString(c.Stdout, overview(visible(c.Commands), names))
+					return err
+				}
+				if name == "all" {
+					return c.listCommands("", topics)
+				}
 				if name != "" && c.group(name) == nil {
-					return Usagef("unknown command %q%s", name, Suggestion(c.Args[0], append(c.firstWords(), names...), ""))
+					return Usagef("unknown command %q%s", name, suggestCommand(c.Args[0], append(c.firstWords(), names...)))
 				}
 				return c.listCommands(name, topics)
 			}
