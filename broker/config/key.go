@@ -145,7 +145,7 @@ var keys = slices.Concat([]Key{
 		Doc:   "Address for clients. Port 0 picks a free port.",
 		field: func(c *Config) any { return &c.Listen.Client }},
 	{Name: "listen.http", Flag: "http", Kind: KindAddress, Default: "127.0.0.1:7655", Choices: []string{"off"},
-		Doc:   "Address for health, metrics and profiles over HTTP, or off. It is read-only and has no authentication. Port 0 picks a free port. If the default address is in use, the broker runs without this listener.",
+		Doc:   "Address for health, metrics and profiles over HTTP, or off. It is read-only, has no authentication, and serves 64 connections and two scrapes at a time. Port 0 picks a free port. If the default address is in use, the broker runs without this listener.",
 		field: func(c *Config) any { return &c.Listen.HTTP }},
 	{Name: "listen.api", Flag: "api", Kind: KindAddress, Default: "off", Choices: []string{"off"},
 		Doc:   "Address of the HTTP API and the web console, or off. It uses the users and TLS settings of listen.client. Port 0 picks a free port. millrace dev uses 127.0.0.1:7680 by default.",

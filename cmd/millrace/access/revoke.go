@@ -23,10 +23,12 @@ var ACLRevoke = cli.Command{
 	Args:    "CERTIFICATE",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Revoke one client certificate",
-	Help: "CERTIFICATE is a PEM file, or the fingerprint that the audit log shows. In a file with a chain, only the client's " +
+	Help: "# What is revoked\n" +
+		"CERTIFICATE is a PEM file, or the fingerprint that the audit log shows. In a file with a chain, only the client's " +
 		"certificate is revoked. Revoking an authority revokes everything that it has signed.\n" +
 		"Its connections end within seconds, on all nodes and gateways. Other certificates of the same user keep working. " +
-		"The revocation is a deny rule, which acl ls shows and acl rm removes.",
+		"The revocation is a deny rule, which acl ls shows and acl rm removes.\n" +
+		"You cannot revoke the certificate with which you are connected, so connect with the new one to revoke the old one.",
 	Examples: "millrace acl revoke " + certs.FingerprintPrefix + strings.Repeat("5e", sha256.Size) + " # or a PEM file",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		dir := dataDirFlag(fs)

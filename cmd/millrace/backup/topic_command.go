@@ -31,6 +31,7 @@ var RestoreTopic = cli.Command{
 		"separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" +
 		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is " +
 		"the topic created, in one step, so an interrupted restore can be run again.\n" +
+		"It is refused if a disk would have less than 256 MiB free. A node runs at most four restores at a time.\n" +
 		storeHelp +
 		expiryHelp +
 		"# Output and exit codes\n" +

@@ -92,7 +92,8 @@ var Status = cli.Command{
 		"With a topic, it lists all partitions of that topic. Without one, it lists the partitions that are moving, have " +
 		"no leader, or have a replica that is not in sync.\n" +
 		"It also says whether the data can return to the previous release, which partitions depend on one zone, and how " +
-		"long each node that is catching up still needs.\n" +
+		"long each node that is catching up still needs. With -o json, the fields upgrade, previous_release and " +
+		"can_return say whether you can roll back.\n" +
 		"# States of a replica\n" +
 		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a " +
 		"voter), disk-full, damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag " +

@@ -23,11 +23,14 @@ const risks = "can lose messages or their order, move keys, remove rights or res
 var Apply = cli.Command{
 	Name:    "apply",
 	Summary: "Create and update the topics, queues, schemas, schedules and users in a file",
-	Help: "Prints the plan, checks it, carries it out, and reads the result back. " +
+	Help: "# What it changes\n" +
+		"Prints the plan, checks it, carries it out, and reads the result back. " +
 		"It deletes no topic, queue, schedule or user, and settings " +
 		"that the file does not name stay. The roles and rules of a declared user become exactly those in the file, but revoked certificates stay revoked.\n" +
 		"A change that " + risks + " needs --yes; without it, nothing is changed. " +
-		"After a failure, repeat the command. millrace export shows the format.",
+		"After a failure, repeat the command. millrace export shows the format.\n" +
+		"If your certificate logs in by its subject, its URI or tls.principal_mapping, a file can take your own rights and " +
+		"stop halfway. Another admin can then repeat it.",
 	Prepare: `printf '[topic sales]\nretention = 30d\n' > shop.conf`,
 	Examples: "millrace apply -f shop.conf --dry-run # show the plan\n" +
 		"millrace apply -f shop.conf # carry it out\n" +

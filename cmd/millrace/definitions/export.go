@@ -31,7 +31,8 @@ var Export = cli.Command{
 	MinArgs: 0, MaxArgs: -1,
 	Summary: "Print topics, queues, schemas, schedules and users as a file for apply",
 	Help: "With patterns, it prints only the matching topics, with their queues, schemas and schedules. Otherwise it prints all " +
-		"topics, and users and rights too. It leaves out messages, positions, passwords, tokens and most settings that have their defaults.",
+		"topics, and users and rights too. It leaves out messages, positions, passwords, tokens and most settings that have their defaults.\n" +
+		"Applying an export can need --yes even on an empty broker, for example for deny rules.",
 	Prepare:  "millrace topics create sales --if-missing",
 	Examples: "millrace export 'sales*' > shop.conf # start from what exists",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -1,5 +1,6 @@
 // Package definitions keeps topics, queues, schemas, schedules, users and rights in files. It has the commands export and
 // apply, and serves dev --apply. It is a client: the broker reads no file, and does not know which objects one declares.
+// Nodes that each read a file could disagree.
 package definitions
 
 import (

@@ -35,11 +35,18 @@ var Command = cli.Command{
 		"allows it.\n" +
 		"Lines end in LF or CRLF. A UTF-8 byte order mark (BOM) at the start is removed, and input that starts with a " +
 		"UTF-16 BOM or has CR but no LF is refused. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
-		"always sent unchanged.\n" +
+		"always sent unchanged. All files are read into memory before the first is sent.\n" +
+		"With --split-key, blank lines are skipped, and any other line without the separator stops the command.\n" +
+		"# JSON input\n" +
 		"--input json reads one JSON object per line, as consume -o json and dlq export print them. It restores the key, " +
 		`value, headers and priority; "value":null is a tombstone. The topic, partition, offset and timestamp of a line ` +
 		"are ignored. -H adds headers, and --priority overrides the priority. The command stops at the first invalid line, " +
 		"after sending the lines before it.\n" +
+		`A line needs "value" or "value_base64", and may have "key" or "key_base64", "headers", "priority" and "id". ` +
+		`"headers" is an object, or a list of {"name","value"}. A key or value that is not a string is sent as its JSON text. ` +
+		"An unknown field is invalid, and so is a dead letter that is marked incomplete.\n" +
+		"A line can have 67 MiB, or six times the topic's max_message_bytes if that is more, and 25 MiB with --atomic. " +
+		"An imported message loses its time to live, which millrace replay keeps.\n" +
 		"# Output\n" +
 		"Messages that are given as arguments or files are sent one by one and printed with address, size, level reached " +
 		"and time: hello/0@0  5 B  durable  0.6 ms. Lines of standard input, and repetitions with --count, are sent in " +

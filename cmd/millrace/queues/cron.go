@@ -237,7 +237,8 @@ var CronRun = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Publish a schedule's message now",
 	Help: "The header x-cron-time has the present time, and x-cron-manual is true. The schedule may be paused, and " +
-		"its times and counts do not change. You need the rights read and write on the topic.",
+		"its times and counts do not change. You need the rights read and write on the topic.\n" +
+		"Each run publishes another message, so after UNKNOWN_OUTCOME look at the topic before you repeat it.",
 	Prepare:  oneSchedule,
 	Examples: "millrace cron run reports nightly # try the job without waiting for the night",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -301,8 +302,9 @@ var CronRm = cli.Command{
 	Name:    "cron rm",
 	Args:    "TOPIC NAME",
 	MinArgs: 2, MaxArgs: 2,
-	Summary:  "Delete a recurring schedule",
-	Help:     "The messages that it published stay in the topic.",
+	Summary: "Delete a recurring schedule",
+	Help: "The messages that it published stay in the topic. " +
+		"A name that was deleted with --revision still counts toward the limit on schedules, until you delete it without one.",
 	Prepare:  oneSchedule,
 	Examples: "millrace cron rm reports nightly # it never fires again",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -31,6 +31,7 @@ var (
 		"millrace jobs dead-letter mailer emails/0@0 emails/0@1 # dlq redrive brings them back")
 	JobsPurge = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
 		"Each ready or retrying message counts as purged and gets no dead letter. It stays in the topic and in other queues. "+
+			"A part of a batch is accepted only together with all other unfinished parts; jobs cancel ends one part. "+
 			"Asks for the queue's name on standard input, unless --yes is given.", twoJobs,
 		"millrace jobs purge mailer emails/0@1 --yes # queues purge discards all of them")
 )
@@ -43,7 +44,7 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 		Args:    "QUEUE ADDRESS ...",
 		MinArgs: 2, MaxArgs: -1,
 		Summary: summary,
-		Help: help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated.\n" +
+		Help: "# What it does\n" + help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated.\n" +
 			"With --id, give a topic in place of the addresses. The command then acts on the job that jobs status --follow shows.\n" +
 			"# Output and exit codes\n" +
 			`With -o json, one line each: {"message","outcome"}. The outcome is done, ready (it had no delay to end), leased, settled, missing or failed. ` +

@@ -1,2 +1,4 @@
 // Package replay implements the replay command, an ordinary client that copies messages from one topic to another.
+// A copy on the server would need a stored table of tasks. Each copy has its source's address in a header, so a repeated
+// replay needs no state file.
 package replay

@@ -24,7 +24,7 @@ var Keys = cli.Command{
 	Summary: "Name the busiest keys of a topic",
 	Help: "# The sample\n" +
 		"It counts the topic's latest messages, from the same period in all partitions. It counts fewer if they " +
-		"would exceed 64 MiB. You need the rights read and describe on the topic.\n" +
+		"would exceed 64 MiB, and fails after one minute. You need the rights read and describe on the topic.\n" +
 		"# Output\n" +
 		"Keys are quoted, with escapes for bytes that are not printable, and cut to 256 bytes. With -o json: " +
 		`{"keys":[{"key","partition","messages","share"}],"messages","without_key","distinct","from","to",` +

@@ -29,6 +29,7 @@ var outboxRelay = cli.Command{
 		"A row that is invalid, or that its topic refuses, is set aside: see outbox refused and outbox retry. Any other " +
 		"error pauses only that topic. The relay creates neither the table nor topics, and the rows of a missing topic wait.\n" +
 		databaseHelp +
+		"It waits 5 s for each host, or connect_timeout up to 10 s, and ignores load_balance_hosts and TCP settings such as keepalives.\n" +
 		"The database's user needs SELECT, UPDATE and DELETE on the table, and USAGE on its schema. The broker's user needs the rights write and describe on the topics.\n",
 	Examples: "millrace-gateway outbox relay --database-url-file db.url # to the local broker\n" +
 		"millrace-gateway outbox relay --database-url-file db.url --http 127.0.0.1:7659 # with metrics and health",
