@@ -166,13 +166,13 @@ func (q *queueState) checkSpaceToLease() error {
 }
 
 // stopped reports whether the queue must not lease to anybody now: it has no memory or disk space for more leases, its
-// filter may still find a replacement for a ready job, a rewind waits for the running jobs or its leftOutSearch, or a
-// lease that counts toward key_rate is stuck waiting for its commit. met is the limit that metrics count, if any.
+// filter may still find a replacement for a ready job, or a rewind waits for the running jobs or its leftOutSearch. met
+// is the limit that metrics count, if any.
 func (q *queueState) stopped() (stopped bool, met queue.Outcome) {
 	if q.lacksRoomForLeases() {
 		return true, queue.MetHoldLimit
 	}
-	return q.waitsForFilter() || q.rewinds.waits || q.leftOutSearch != nil || q.machine.CommitStalled(), 0
+	return q.waitsForFilter() || q.rewinds.waits || q.leftOutSearch != nil, 0
 }
 
 // pick lets the state machine choose the messages to lease. On the way it may find messages that have expired or were
@@ -273,11 +273,11 @@ func (q *queueState) commitsLeases() bool {
 // spendTokens charges the queue's rate. It follows the append, because a lease that has failed costs nothing.
 func (l *leasing) spendTokens(leased []protocol.Grant, wait uint64) {
 	q := l.consumer.queue
-	q.machine.AwaitCommit(wait, q.state.now)
+	q.limiter.TimeCommit(wait, q.state.now)
 	if q.limiter.PerDay == 0 {
 		return
 	}
-	q.limiter.Spend(leased, &l.permit, wait, q.state.now)
+	q.limiter.Spend(leased, &l.permit)
 	// Jobs are ready but this request could not take them, so the partition keeps its turn at the shared bucket.
 	l.permit.KeepTurn = len(leased) == 0 && l.met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 }

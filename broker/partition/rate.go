@@ -185,25 +185,13 @@ func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) clusterapi.Demand {
 	return clusterapi.Demand{Lane: lane, Keys: max(1, keys[lane]), Ready: int(min(ready[lane], inFlightRoom))}
 }
 
-// allowance returns how many messages the queue's rate lets this partition lease now. If that is 0, the limiter may
+// allowance returns how many messages the queue's rates let this partition lease now. If that is 0, the limiter may
 // have set a timer to wake the consumers, so the caller must pass q to state.unlock.
 func (q *queueState) allowance() int {
-	if q.limiter.PerDay == 0 {
+	if !q.hasAnyRate() {
 		return math.MaxInt
 	}
 	return q.limiter.Allowance(&q.part.partLog, q.sharesRate(), q.machine.Ready() > 0, q.state.now)
-}
-
-// checkKeyCommits tells the state machine which of the leases that it has charged to keys have committed.
-func (q *queueState) checkKeyCommits(now int64) {
-	if !q.keyRated.Load() {
-		return
-	}
-	committed, err := q.part.partLog.DurableIndex()
-	if err != nil { // no more will commit, and the next append reports why
-		committed = math.MaxUint64
-	}
-	q.machine.NoteCommitted(committed, now)
 }
 
 // reserveRoom returns how many more tokens of the queue's rate the partition may keep for later leases. A reserve only

@@ -77,7 +77,6 @@ func (p *Core) endLeases(now int64, short *shortage) (ready []*queueHandle, more
 			continue
 		}
 		q.limiter.EndWaits(now)
-		q.checkKeyCommits(now)
 		q.machine.Mark = q.deadLetterMark() // where a search for the letter of a message that dies now can begin
 		st.record.Generation = q.generation
 		if p.rt.Timers.Suspension().JustResumed() { // the process was suspended, so extensions may be waiting in the sockets

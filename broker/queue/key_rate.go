@@ -30,8 +30,6 @@ type keyRates struct {
 
 	allPaidUntil int64 // the least paidUntil of any key
 	allWait      bool  // Tick has yet to see the end of the wait that DelayKeys began
-
-	commits keyCommits
 }
 
 // keyReview is the time at which a key is forgotten, unless it has had further deliveries.
@@ -151,7 +149,6 @@ func (q *Queue) chargeKey(g *leaseCall, p *piece, hash uint64) {
 		return
 	}
 	r.setPaid(hash, addSaturating(max(r.paid(hash), shiftTime(g.now, -r.shift)), r.interval), g.now)
-	r.commits.charged = append(r.commits.charged, hash)
 }
 
 // setPaid records the stored time up to which the key has used its rate.
@@ -222,9 +219,6 @@ func (r *keyRates) shrink() {
 	switch n := len(r.reviews); {
 	case n == 0:
 		r.paidUntil, r.reviews, r.mostKeys = nil, nil, 0
-		if len(r.commits.pending) == 0 {
-			r.commits = keyCommits{}
-		}
 	case r.mostKeys > minRatedKeys && n <= min(r.mostKeys/8, MaxAside):
 		r.paidUntil = maps.Collect(maps.All(r.paidUntil))
 		r.reviews = append([]keyReview(nil), r.reviews...)

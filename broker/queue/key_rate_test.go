@@ -253,32 +253,6 @@ func TestNoKeyExceedsItsRateAndNoneWaitsNeedlessly(t *testing.T) {
 	}
 }
 
-func TestOnlyTheKeysOfAStalledCommitWaitFromItsEnd(t *testing.T) {
-	q := newKeyed(t, eachSecond)
-	passTime := func(until int64, committed uint64) {
-		for q.Next() <= until {
-			q.now = max(q.now, q.Next())
-			q.NoteCommitted(committed, q.now)
-			tick(q.Queue, q.now)
-		}
-		q.now = until
-	}
-	q.publish(1, 2, 1, 2)
-	for index := range uint64(2) {
-		require.Equal(t, []uint64{index}, q.finish(q.take(1)))
-		q.AwaitCommit(1+index, q.now)
-	}
-	passTime(2*second, 1)
-	require.True(t, q.CommitStalled())
-	passTime(2*second+stalledCommitPoll, 2)
-	require.False(t, q.CommitStalled())
-	require.Equal(t, []uint64{2}, q.take(9))
-	passTime(3*second, 2)
-	require.Empty(t, q.take(9))
-	passTime(3*second+stalledCommitPoll, 2)
-	require.Equal(t, []uint64{3}, q.take(9))
-}
-
 func TestTheEndOfTheDelayOfAllKeysHasATimer(t *testing.T) {
 	q := newKeyed(t, eachSecond)
 	q.DelayKeys(0)

@@ -142,8 +142,7 @@ func (q *Queue) Counts() protocol.QueueCounts {
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
 func (q *Queue) Next() int64 {
-	rates := q.rates()
-	ofKeys := min(q.scheduler().next(), rates.next(), rates.nextCommitCheck(), q.revoked().timers.next())
+	ofKeys := min(q.scheduler().next(), q.rates().next(), q.revoked().timers.next())
 	return min(q.deadlines.next(), q.delays.next(), ofKeys)
 }
 

@@ -207,11 +207,6 @@ func TestALeaderWithoutAQuorumDeliversNothingAtARate(t *testing.T) {
 		started.Store(0)
 		testenv.Sleep(600 * time.Millisecond)
 		require.Zero(t, started.Load())
-		topic, err := leader.Broker.Topic("jobs")
-		require.NoError(t, err)
-		info, err := topic.Subscription(&protocol.SubscriptionName{Name: "q"})
-		require.NoError(t, err)
-		require.InDelta(t, 6, info.Counts.Leased, 1, "leases that would be delivered together")
 		c.Heal()
 	})
 }

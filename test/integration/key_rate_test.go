@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 	"github.com/millrace-mq/millrace/test/testenv/clustertest"
 )
@@ -115,42 +116,72 @@ func TestALeaderWithoutAQuorumDeliversNothingAtAKeyRate(t *testing.T) {
 		require.NotZero(t, takeCount())
 		testenv.Sleep(600 * time.Millisecond)
 		require.Zero(t, takeCount())
-		topic, err := leader.Broker.Topic("jobs")
-		require.NoError(t, err)
-		info, err := topic.Subscription(&protocol.SubscriptionName{Name: "q"})
-		require.NoError(t, err)
-		require.InDelta(t, 6, info.Counts.Leased, 1, "leases that would be delivered together")
 		c.Heal()
 	})
 }
 
-func TestAKeyWaitsFromTheEndOfAStalledCommit(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t)
-		jobQueue(t, c.Client(), 0, client.KeyRate(1, time.Second))
-		publishForTenants(t, c.Client(), 1, 10)
-		leader := c.Leader("jobs", 0)
-		starts := make(chan time.Time, 20)
-		startWorkers(t, jobQueue(t, leader.Client(), 0), 4, func(context.Context, *client.Delivery) error {
-			starts <- time.Now()
-			return nil
+// withEitherRate runs a test with a limit of ten jobs a second: once for the queue, and once for each key.
+func withEitherRate(t *testing.T, test func(t *testing.T, limit client.QueueOption)) {
+	limits := map[string]client.QueueOption{"rate": client.Rate(10, time.Second), "key_rate": client.KeyRate(10, time.Second)}
+	for name, limit := range limits {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) { test(t, limit) })
 		})
-		last := <-starts
-		testenv.Sleep(950 * time.Millisecond)
-		for _, follower := range c.Others(leader) {
-			follower.SetRoundTrip(600 * time.Millisecond)
+	}
+}
+
+func TestARateIsReachedOnSlowDisks(t *testing.T) {
+	withEitherRate(t, func(t *testing.T, limit client.QueueOption) {
+		var isSlow atomic.Bool
+		c := clustertest.Start(t, clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error {
+			if op.Kind == vfs.OpSync && isSlow.Load() {
+				time.Sleep(300 * time.Millisecond)
+			}
+			return nil
+		}})
+		q := jobQueue(t, c.Client(), 0, limit)
+		publishForTenants(t, c.Client(), 1, 200)
+		started := startWorkers(t, q, 32, nil)
+		testenv.Sleep(time.Second)
+		isSlow.Store(true)
+		defer isSlow.Store(false)
+		testenv.Sleep(2 * time.Second)
+		started.Store(0)
+		testenv.Sleep(9 * time.Second)
+		require.InDelta(t, 90, started.Load(), 5)
+	})
+}
+
+func TestAStalledCommitCollectsOneSecondOfARate(t *testing.T) {
+	withEitherRate(t, func(t *testing.T, limit client.QueueOption) {
+		var isStalled atomic.Bool
+		flushes := make(chan struct{})
+		c := observedBroker(t, func(op vfs.Op) {
+			if op.Kind == vfs.OpSync && isStalled.Load() {
+				<-flushes
+			}
+		}).Client()
+		q := jobQueue(t, c, 0, limit, client.LeaseCommitted())
+		publishForTenants(t, c, 1, 200)
+		var workers []*atomic.Int64
+		for range 40 {
+			workers = append(workers, startWorkers(t, q, 1, nil))
 		}
-		testenv.Sleep(100 * time.Millisecond)
-		for _, follower := range c.Others(leader) {
-			follower.SetRoundTrip(0)
+		takeCount := func() (n int64) {
+			for _, started := range workers {
+				n += started.Swap(0)
+			}
+			return n
 		}
-		var longest time.Duration
-		for range 4 {
-			next := <-starts
-			require.GreaterOrEqual(t, next.Sub(last), 950*time.Millisecond, "virtual time between two jobs")
-			longest, last = max(longest, next.Sub(last)), next
-		}
-		require.Greater(t, longest, 1250*time.Millisecond, "no commit has stalled")
+		testenv.Sleep(time.Second + 10*time.Millisecond)
+		isStalled.Store(true)
+		testenv.Sleep(3 * time.Second)
+		takeCount()
+		close(flushes)
+		testenv.Sleep(time.Millisecond)
+		require.InDelta(t, 10, takeCount(), 5, "the jobs that were leased during the stall, and at most one burst")
+		testenv.Sleep(2 * time.Second)
+		require.InDelta(t, 20, takeCount(), 5, "the queue resumes")
 	})
 }
 

@@ -11,13 +11,17 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/env"
 	"github.com/millrace-mq/millrace/broker/partition/log/partlog"
-	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
 	// shortestRateWait keeps a high rate from waking the scheduler for every message, ns.
 	shortestRateWait = int64(5 * time.Millisecond)
+
+	// stalledCommit is how long a lease may wait for its commit before a queue with a rate or a key_rate stops leasing.
+	// The leases that wait are delivered together, so this bounds that burst at a second's worth. A shorter time would
+	// keep a queue on a slow disk below its rate.
+	stalledCommit = time.Second
 )
 
 // Limiter is the token bucket that enforces a queue's rate. Normally the limiter of partition 0 holds the tokens for
@@ -109,14 +113,18 @@ func (l *Limiter) Join(created, now int64) {
 }
 
 // Spend pays one token for each leased message: first from those drawn from the shared bucket, and the rest from the
-// partition's own. index is the LEASE record if the grants wait for its commit, and otherwise 0. One such record at a
-// time is remembered, so that commitStalled can time it.
-func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit, index uint64, now int64) {
+// partition's own.
+func (l *Limiter) Spend(grants []protocol.Grant, drawn *Permit) {
 	for i := range grants {
 		shared := min(drawn.Tokens, int(grants[i].Records))
 		drawn.Tokens -= shared
 		l.tokens -= float64(int(grants[i].Records) - shared)
 	}
+}
+
+// TimeCommit is called after each lease. index is the LEASE record if the grants wait for its commit, and otherwise 0.
+// One such record at a time is remembered, so that commitStalled can time it.
+func (l *Limiter) TimeCommit(index uint64, now int64) {
 	if l.uncommitted == 0 {
 		l.uncommitted, l.leasedAt = index, now
 	}
@@ -143,18 +151,18 @@ func (l *Limiter) Shift(by int64) {
 }
 
 // Allowance returns how many messages the rate lets the queue lease now. With shared, the tokens come from partition 0,
-// so it only says whether asking is worthwhile: 0 or no limit. Otherwise the partition fills its own bucket at an equal
-// part of the rate. Nothing is allowed while an earlier lease is stuck waiting for its commit. If anyReady jobs are
-// held back, Next says when to wake the consumers.
+// so it only says whether asking is worthwhile: 0 or no limit. So it does for a queue that has only a key_rate.
+// Otherwise the partition fills its own bucket at an equal part of the rate. Nothing is allowed while an earlier lease
+// is stuck waiting for its commit. If anyReady jobs are held back, Next says when to wake the consumers.
 func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) int {
 	stalled := l.commitStalled(log, now)
-	if shared {
+	if onlyKeyRate := l.PerDay == 0; shared || onlyKeyRate {
 		if stalled && now >= l.wake && anyReady {
 			l.HoldBack(now, BucketRetry)
 		}
 		// Limit the wait, because a long one may date from a time when the partition had only its equal share of the rate.
 		l.wake = min(l.wake, now+int64(longestTokenWait))
-		if now < l.wake {
+		if stalled || now < l.wake {
 			return 0
 		}
 		return math.MaxInt
@@ -173,8 +181,7 @@ func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) 
 	return int(l.tokens)
 }
 
-// commitStalled reports whether a lease has waited for its commit for longer than queue.StalledCommit. Leasing must
-// then stop, or the leases would pile up and reach the workers all at once, beyond the rate.
+// commitStalled reports whether a lease has waited for its commit for stalledCommit.
 func (l *Limiter) commitStalled(log *partlog.Log, now int64) bool {
 	if l.uncommitted == 0 {
 		return false
@@ -183,7 +190,7 @@ func (l *Limiter) commitStalled(log *partlog.Log, now int64) bool {
 		l.uncommitted = 0
 		return false
 	}
-	return now-l.leasedAt > queue.StalledCommit
+	return env.Age(l.leasedAt, now) >= stalledCommit
 }
 
 // Next is when consumers that were held back are to be woken, or math.MaxInt64.
