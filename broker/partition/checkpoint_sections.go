@@ -70,6 +70,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 36: the log epochs in which groups with their own offsets have resumed
 		{Tag: 36, Save: p.groups.SaveResumed, Restore: p.groups.RestoreResumed},
+
+		// 37: the running jobs that are cancelled or outdated
+		{Tag: 37, Save: st.saveRunning, Restore: st.restoreRunning},
 	}
 }
 

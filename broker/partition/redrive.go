@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
 	"github.com/millrace-mq/millrace/broker/partition/redrives"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -101,9 +102,9 @@ func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
 	return q.search, nil
 }
 
-// applyRedriveSearch gives the queue the verdicts that a search has reached: each redriven job is either replaced by a
-// newer one, or may now run. It appends those decisions and wakes a consumer. If the append fails, the queue is rebuilt
-// and asks for the search again.
+// applyRedriveSearch gives the queue the verdicts that a search has reached: each redriven job is replaced by a newer one,
+// becomes a dead letter again, or may now run. It appends those decisions and wakes a consumer. If the append fails, the
+// queue is rebuilt and asks for the search again.
 func (h *queueHandle) applyRedriveSearch(s *redrives.Search) error {
 	if !s.HasDecided() {
 		return nil
@@ -118,7 +119,10 @@ func (h *queueHandle) applyRedriveSearch(s *redrives.Search) error {
 		st.Unlock()
 		return nil
 	}
-	s.TakeDecided(func(job, replacement uint64) { q.machine.CheckedRedrive(job, replacement, st.now, &st.record) })
+	q.machine.Mark = q.deadLetterMark() // where a search for the letter of a job that is rejected now can begin
+	s.TakeDecided(p.partLog.StreamStart(), func(job uint64, v queue.RedriveVerdict) {
+		q.machine.CheckedRedrive(job, v, st.now, &st.record)
+	})
 	if s.Done() {
 		q.search = nil
 	}

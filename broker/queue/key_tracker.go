@@ -95,9 +95,10 @@ func (q *Queue) HoldsKeysBack() bool { return q.LimitsKeys() || q.c.KeyInterval 
 
 // resetKeys discards what the queue knows about keys, because its rules for them have changed. Every message that
 // waited for a key becomes leasable, and later lease calls read the keys again under the new rules. The recent
-// deliveries of each key are kept, unless the rate has changed.
+// deliveries of each key are kept, unless the rate has changed, and so are the cancelled and outdated
+// messages that are still running.
 func (q *Queue) resetKeys(rules keyRules) {
-	rates, revoked := q.rates(), q.revoked()
+	rates, revoked, replacedBy := q.rates(), q.revoked(), q.replacedBy()
 	q.setSearch(nil)
 	if q.tracker != nil {
 		q.offerAll()
@@ -107,6 +108,7 @@ func (q *Queue) resetKeys(rules keyRules) {
 		q.tracker = newKeyTracker(rules)
 		q.setRates(rates)
 		q.inheritRevoked(revoked)
+		q.inheritReplaced(replacedBy)
 		q.forgetHeldKeys()
 	}
 }
@@ -197,7 +199,7 @@ func (q *Queue) lockHeldKeys(g *leaseCall) bool {
 		}
 	}
 	tracker.lockFrom = allLocked
-	return true
+	return tracker.lockKeptKeys(g)
 }
 
 // acquireKey enforces one message per key at a time. It shortens p to its first message, and reports whether that

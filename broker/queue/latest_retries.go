@@ -1,14 +1,22 @@
 package queue
 
 import (
+	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
 // With Config.Latest, a new message also replaces the older ones of its key that have already been leased. One that waits
-// for a retry ends at once. One that is running may finish, but gets no further attempt.
+// for a retry ends at once. One that is running may finish, but gets no further attempt. The newer one may be long
+// gone when it fails, so the log records that it is outdated.
+
+// reasonOutdated is the reason of the SETTLE item that records this, followed by the offset of the newer message. The item
+// extends the lease to the deadline that it already has, so a release that does not know the reason can replay it.
+const reasonOutdated = "outdated by "
 
 // heldMessage is a leased, retrying or dying message that no newer one has replaced yet.
 type heldMessage struct {
@@ -32,13 +40,60 @@ func (o *keyTracker) replaceHeld(g *leaseCall, hash uint64, a arrival) {
 		if older.offset >= a.offset || !g.replacesHeld(a, older.arrival) {
 			return false
 		}
-		if s.replacedBy == nil {
-			s.replacedBy = make(map[uint64]uint64)
-		}
-		s.replacedBy[older.offset] = a.offset
-		s.toDiscard = append(s.toDiscard, older.offset)
+		s.noteReplaced(older.offset, a.offset)
 		return true
 	})
+}
+
+// noteReplaced records that the message at newer replaces the one at offset, which has been leased. It has no effect
+// without Config.Latest, and s may then be nil.
+func (s *keyScheduler) noteReplaced(offset, newer uint64) {
+	if s == nil || !s.latest {
+		return
+	}
+	if s.replacedBy == nil {
+		s.replacedBy = make(map[uint64]uint64)
+	}
+	s.replacedBy[offset] = newer
+	s.toDiscard = append(s.toDiscard, offset)
+}
+
+// replacedBy returns keyScheduler.replacedBy, which may be nil.
+func (q *Queue) replacedBy() map[uint64]uint64 {
+	if s := q.scheduler(); s != nil {
+		return s.replacedBy
+	}
+	return nil
+}
+
+// inheritReplaced gives a queue whose tables of keys are new the earlier result of replacedBy.
+func (q *Queue) inheritReplaced(replacedBy map[uint64]uint64) {
+	for _, offset := range slices.Sorted(maps.Keys(replacedBy)) {
+		q.scheduler().noteReplaced(offset, replacedBy[offset])
+	}
+}
+
+// logOutdated appends the item with reasonOutdated if the message at offset is leased, and reports whether it is.
+func (q *Queue) logOutdated(offset, newer uint64, rec *protocol.SettleRecord) (isLeased bool) {
+	lease, _ := q.LeaseOf(offset)
+	h := q.leases[lease]
+	if h == nil {
+		return false
+	}
+	appendItem(rec, &protocol.Settled{Verb: protocol.SettledExtended, Lease: lease, Base: offset, Records: 1, Attempts: h.attempts,
+		At: uint64(h.deadline), Reason: reasonOutdated + strconv.FormatUint(newer, 10)})
+	return true
+}
+
+// replayOutdated applies an extension of the lease h if logOutdated has written it.
+func (q *Queue) replayOutdated(h *hold, s *protocol.Settled) {
+	digits, isOutdated := strings.CutPrefix(s.Reason, reasonOutdated)
+	if !isOutdated || !h.has(s.Base, s.End()) {
+		return
+	}
+	if newer, err := strconv.ParseUint(digits, 10, 64); err == nil {
+		q.scheduler().noteReplaced(s.Base, newer)
+	}
 }
 
 // arrivalOf reads what Config.Latest compares of a message.
@@ -110,8 +165,8 @@ func (q *Queue) supersedeRetries(g *leaseCall) bool {
 		last := len(s.toDiscard) - 1
 		offset := s.toDiscard[last]
 		s.toDiscard = s.toDiscard[:last]
-		// This has no effect on a running message, which noteReturned lists again if it fails.
-		if newer, replaced := s.replacedBy[offset]; replaced {
+		// A running message may finish, and noteReturned lists it again if it fails.
+		if newer, replaced := s.replacedBy[offset]; replaced && !q.logOutdated(offset, newer, g.settled) {
 			q.discardReplaced(offset, jobwire.ReasonSuperseded+strconv.FormatUint(newer, 10), g.now, g.settled)
 		}
 		g.step()

@@ -67,3 +67,18 @@ func TestARetryIsNotReplacedByAnotherTypeOrARedrive(t *testing.T) {
 	q.pass(time.Second)
 	require.Equal(t, []uint64{0}, q.take(9))
 }
+
+func TestARunningMessageStaysOutdatedAfterAChangeOfTheRules(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Latest = true })
+	for offset := range uint64(2) {
+		q.publish(7)
+		require.Equal(t, []uint64{offset}, q.take(9))
+	}
+	q.end(protocol.SettleAck, 1)
+	c := q.c
+	c.Fair = true
+	q.SetConfig(c)
+	q.fail(0, 0)
+	require.Empty(t, q.take(9))
+	require.Equal(t, Withdrawals{Superseded: 1}, q.Withdrawals())
+}

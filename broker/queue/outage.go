@@ -28,6 +28,8 @@ func (q *Queue) Prolong(now int64) {
 			q.deadlines.fix(h)
 		}
 	}
+	// The consumers of cancelled messages need no time to finish, only to learn that they must stop.
+	q.revoked().prolong(addSaturating(now, int64(minOutageGrace)))
 }
 
 // lostBy names the consumer and the lease under which a message's last lease expired. The zero value means that the

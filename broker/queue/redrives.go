@@ -11,6 +11,16 @@ import (
 // be settled already, and then only the log shows it. So the redriven message and its key wait until the owner has
 // searched the log.
 
+// ReasonMayBeOutdated is why a redriven message becomes a dead letter again if the log cannot show that.
+const ReasonMayBeOutdated = "the key may have had a newer job, which the topic no longer has; " +
+	"publish the key's present state and drop this letter, or redrive it with --into to run it regardless"
+
+// RedriveVerdict is what a search of the log has found out about a redriven message. With the zero value, it may run.
+type RedriveVerdict struct {
+	ReplacedBy    uint64 // the offset of the message that has replaced its original; 0 = none was found
+	MayBeOutdated bool   // messages that were published after its original are removed
+}
+
 // awaitCheck makes the key of a waiting message wait for CheckedRedrive.
 func (s *keyScheduler) awaitCheck(k *keyState, hash, offset uint64) {
 	if s.unchecked == nil {
@@ -52,9 +62,9 @@ func (q *Queue) UncheckedRedrives(most int) (offsets []uint64) {
 	return offsets
 }
 
-// CheckedRedrive discards a redriven message if the message at replacedBy has replaced its original. With 0, it may be
-// leased. It has no effect on a message that is not among the UncheckedRedrives.
-func (q *Queue) CheckedRedrive(offset, replacedBy uint64, now int64, rec *protocol.SettleRecord) {
+// CheckedRedrive discards a redriven message, rejects it, or lets it be leased. It has no effect on a message that is not
+// among the UncheckedRedrives.
+func (q *Queue) CheckedRedrive(offset uint64, v RedriveVerdict, now int64, rec *protocol.SettleRecord) {
 	s := q.scheduler()
 	if s == nil {
 		return
@@ -62,8 +72,11 @@ func (q *Queue) CheckedRedrive(offset, replacedBy uint64, now int64, rec *protoc
 	hash, found := s.unchecked[offset]
 	switch {
 	case !found:
-	case replacedBy != 0:
-		q.discardReplaced(offset, jobwire.ReasonSuperseded+strconv.FormatUint(replacedBy, 10), now, rec)
+	case v.ReplacedBy != 0:
+		q.discardReplaced(offset, jobwire.ReasonSuperseded+strconv.FormatUint(v.ReplacedBy, 10), now, rec)
+	// Without dead letters a rejection would lose the message. And a rewind is a request to run old messages.
+	case v.MayBeOutdated && q.c.DeadLetters && !q.IsRepeat(offset):
+		q.Reject(offset, ReasonMayBeOutdated, rec)
 	default:
 		k := q.tracker.keys[hash]
 		s.endChecks(k, offset, offset+1)

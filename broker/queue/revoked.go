@@ -7,13 +7,15 @@ import (
 
 // A message that is cancelled, purged or removed while it is leased ends at once, but its handler is still running. In a
 // queue with a limit for each key, it therefore keeps its key until its consumer settles it, or until its lease would have
-// ended. Like the other tables of keys, this is not stored.
+// ended. A replay finds such messages again, and AppendRunning stores them. The log does not show that a consumer has
+// settled one, so after a replay it may keep its key for the rest of its lease.
 
 // revocations are the keys that such messages keep. The zero value has none.
 type revocations struct {
 	leases map[uint64]*revokedLease // by lease id
 	timers *timers
 	keys   int // in all leases
+	unread int // among those
 }
 
 // revokedLease is the part of a lease that was taken from its consumer.
@@ -24,7 +26,10 @@ type revokedLease struct {
 }
 
 // keptKey is one of the locks of a key, held for the message at offset.
-type keptKey struct{ offset, hash uint64 }
+type keptKey struct {
+	offset, hash uint64
+	unread       bool // the hash is unknown, as after a replay, so nothing is locked until lockKeptKeys
+}
 
 // revoked returns the queue's revocations, or none if it ignores keys.
 func (q *Queue) revoked() revocations {
@@ -44,26 +49,63 @@ func (o *keyTracker) keepKeys(p *piece) {
 	}
 	for offset := p.base; offset < p.end; offset++ {
 		hash, locked := o.locks[offset]
-		if !locked {
+		if hasNoKey := !locked && o.lockFrom == allLocked; hasNoKey {
 			continue
 		}
-		l := o.revoked.leaseOf(p)
-		l.keys = append(l.keys, keptKey{offset, hash})
-		o.revoked.keys++
-		o.keys[hash].locks++
+		o.revoked.keep(o.revoked.leaseOf(p.lease, p.consumer, p.due), keptKey{offset: offset, hash: hash, unread: !locked})
+		if locked {
+			o.keys[hash].locks++
+		}
 	}
 }
 
-// leaseOf returns the entry for the lease of p, and creates it if necessary.
-func (r *revocations) leaseOf(p *piece) *revokedLease {
-	if l := r.leases[p.lease]; l != nil {
+// keep adds a key to the lease l.
+func (r *revocations) keep(l *revokedLease, kept keptKey) {
+	l.keys = append(l.keys, kept)
+	r.keys++
+	if kept.unread {
+		r.unread++
+	}
+}
+
+// lockKeptKeys is the part of lockHeldKeys that reads and locks the kept keys that are unread. A message that has no key,
+// or that the log no longer has, locks noKey, to which no limit applies.
+func (o *keyTracker) lockKeptKeys(g *leaseCall) (done bool) {
+	if o.revoked.unread == 0 {
+		return true
+	}
+	for _, timer := range *o.revoked.timers {
+		keys := o.revoked.leases[timer.id].keys
+		for i := range keys {
+			if !keys[i].unread {
+				continue
+			}
+			if !g.hasSteps() {
+				return false
+			}
+			g.step()
+			hash := g.listHash(keys[i].offset)
+			if g.readFailed() {
+				return false
+			}
+			keys[i].hash, keys[i].unread = hash, false
+			o.revoked.unread--
+			o.key(hash).locks++
+		}
+	}
+	return true
+}
+
+// leaseOf returns the entry for a lease, and creates it if necessary.
+func (r *revocations) leaseOf(lease, consumer uint64, due int64) *revokedLease {
+	if l := r.leases[lease]; l != nil {
 		return l
 	}
 	if r.leases == nil {
 		r.leases = make(map[uint64]*revokedLease)
 	}
-	l := &revokedLease{timer: hold{id: p.lease, due: p.due, deadline: p.due}, consumer: p.consumer}
-	r.leases[p.lease] = l
+	l := &revokedLease{timer: hold{id: lease, due: due, deadline: due}, consumer: consumer}
+	r.leases[lease] = l
 	r.timers.add(&r.timers, &l.timer)
 	return l
 }
@@ -77,7 +119,9 @@ func (q *Queue) inheritRevoked(r revocations) {
 	o.revoked = r
 	for _, l := range r.leases {
 		for _, kept := range l.keys {
-			o.key(kept.hash).locks++
+			if !kept.unread {
+				o.key(kept.hash).locks++
+			}
 		}
 	}
 }
@@ -110,9 +154,13 @@ func (q *Queue) freeKeptKeys(l *revokedLease, base, end uint64) {
 		if kept.offset < base || kept.offset >= end {
 			return false
 		}
+		o.revoked.keys--
+		if kept.unread {
+			o.revoked.unread--
+			return true
+		}
 		k := o.keys[kept.hash]
 		k.locks--
-		o.revoked.keys--
 		o.loansChecked = false
 		q.serveNext(kept.hash, k)
 		return true
@@ -132,6 +180,13 @@ func (r revocations) extend(lease uint64, deadline int64) {
 	if l := r.leases[lease]; l != nil {
 		l.timer.due, l.timer.deadline = deadline, deadline
 		r.timers.fix(&l.timer)
+	}
+}
+
+// prolong keeps all keys until a time, or longer.
+func (r revocations) prolong(until int64) {
+	for _, l := range r.leases {
+		r.extend(l.timer.id, max(l.timer.deadline, until))
 	}
 }
 

@@ -94,3 +94,67 @@ func TestARevokedJobKeepsItsKeyWhileTheRestOfItsLeaseIsExtended(t *testing.T) {
 	q.tickTo(q.c.Visibility + 10)
 	require.Equal(t, []uint64{2}, q.take(9))
 }
+
+func TestARevokedJobKeepsItsKeyAcrossARestart(t *testing.T) {
+	withRevokedJob(t, func(t *testing.T, q *keyedQueue, _ uint64) {
+		running := q.AppendRunning(nil)
+		q.restart()
+		require.ErrorIs(t, New(1, 0, q.c).RestoreRunning(running[:len(running)-1]), ErrSnapshot)
+		require.NoError(t, q.RestoreRunning(running))
+		q.now = q.c.Visibility
+		q.Prolong(q.now)
+		q.tickTo(q.now + int64(minOutageGrace))
+	})
+}
+
+func TestAJobThatIsRevokedBeforeItsKeyIsReadKeepsIt(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Fair, c.KeyInFlight = true, 1 })
+	q.publish(7, 0, 7)
+	require.Equal(t, []uint64{0, 1}, q.take(9))
+	q.restart()
+	q.CancelRange(0, 2, jobwire.ReasonCancelled, q.now, new(protocol.SettleRecord))
+	q.publish(0)
+	require.Equal(t, []uint64{3}, q.take(9), "a job without a key holds back no other")
+	q.end(protocol.SettleAck, 3)
+	q.tickTo(q.c.Visibility)
+	require.Equal(t, []uint64{2}, q.take(9))
+}
+
+// withRevokedLease returns a queue whose first two jobs were cancelled in one lease. Each of their keys has another job.
+func withRevokedLease(t *testing.T) (q *keyedQueue, lease uint64) {
+	q = newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.publish(7, 8, 7, 8)
+	var leases protocol.LeaseRecord
+	q.Lease(q.request(9), Filter{}, q.now, &leases, new(protocol.SettleRecord))
+	require.Len(t, leases.Grants, 1)
+	q.CancelRange(0, 2, jobwire.ReasonCancelled, q.now, new(protocol.SettleRecord))
+	return q, leases.Grants[0].Lease
+}
+
+func TestSettlingARevokedJobFreesOnlyItsOwnKey(t *testing.T) {
+	for settled := range uint64(2) {
+		q, lease := withRevokedLease(t)
+		it := protocol.SettleItem{Verb: protocol.SettleAck, Lease: lease, Base: settled, Records: 1}
+		require.ErrorIs(t, q.Settle(1, &it, q.now, new(protocol.SettleRecord)), protocol.LeaseLost)
+		require.Equal(t, []uint64{settled + 2}, q.take(9))
+		require.True(t, q.KeepsKeys())
+	}
+}
+
+func TestTheDisconnectionOfAnotherWorkerFreesNoKeptKey(t *testing.T) {
+	q, _ := withRevokedLease(t)
+	q.Disconnect(2, q.now, 5, 5)
+	q.tickTo(q.c.Visibility)
+	require.Equal(t, []uint64{2, 3}, q.take(9))
+}
+
+func TestATickEndsALimitedNumberOfRevokedLeases(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.publish(7, 8)
+	require.Len(t, q.take(9), 2)
+	q.CancelRange(0, 2, jobwire.ReasonCancelled, q.now, new(protocol.SettleRecord))
+	require.True(t, q.Tick(q.c.Visibility, 1, nil, new(protocol.SettleRecord)), "the second lease is due too")
+	require.True(t, q.KeepsKeys())
+	require.False(t, q.Tick(q.c.Visibility, 1, nil, new(protocol.SettleRecord)))
+	require.False(t, q.KeepsKeys())
+}

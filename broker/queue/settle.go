@@ -219,6 +219,7 @@ func (q *Queue) apply(s *protocol.Settled) {
 	if s.Verb == protocol.SettledExtended {
 		q.setDeadline(h, int64(s.At))
 		q.revoked().extend(h.id, int64(s.At))
+		q.replayOutdated(h, s)
 		return
 	}
 	base, end := h.nextRange(s.Base, s.End())

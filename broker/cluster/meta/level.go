@@ -22,16 +22,19 @@ const LevelRefinedSchemaIDs Level = 10
 // LevelSlowKeyRates allows a key_rate below 1/m. Release 0.10.0 would refuse every other change of such a queue.
 const LevelSlowKeyRates Level = 10
 
+// LevelThinnedKeys lets retention thin a topic that is also compacted. Release 0.10.0 would show readers an old job whose
+// key a removed tombstone has deleted.
+const LevelThinnedKeys Level = 10
+
+// LevelRunningJobs lets a checkpoint list the running jobs that are cancelled or outdated. Release 0.10.0 would refuse it.
+const LevelRunningJobs Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 
 // CurrentLevel is the level of this build, and of the features that no release has. It rises with each release, so it
 // must not gate a feature.
 var CurrentLevel = releases.Latest().Level + 1
-
-// LevelThinnedKeys lets retention thin a topic that is also compacted. Release 0.10.0 would show readers an old job whose
-// key a removed tombstone has deleted.
-const LevelThinnedKeys Level = 10
 
 // HoldLevel translates the setting upgrade.hold, which names the release that the data must stay readable for, into
 // that release's level. It returns 0 for the empty string, and an error for a release at which an upgrade cannot be

@@ -3,6 +3,7 @@
 // In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
 // forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
 // recognizes by key and value. The search runs with the backfills, without a lock, and only those keys wait for it.
+// If retention has removed some of the jobs in between, the search cannot decide, and says so.
 // A step is as old as its flow, so the search for a redriven step goes back to when that began.
 package redrives
 
@@ -14,6 +15,7 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/broker/partition/log/logread"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -62,6 +64,7 @@ type keyedJob struct {
 	published  uint64 // see logread.Cursor.PublishedIndex
 	origin     flow.Origin
 	headers    uint64 // hash, without the counter of redrives
+	addressed  bool   // it is meant for this queue only, so a redriven one has died here
 	outside    bool   // it has not entered the queue, but may be the original of a job that died in another
 }
 
@@ -70,6 +73,9 @@ type redrivenJob struct {
 	keyedJob
 	newest     keyedJob // of the jobs of its key that were read, the one that was published last; offset 0 = none
 	newestStep keyedJob // the same among steps, which newest leaves out until the search ends
+
+	original  uint64 // its offset; 0 if it was not found
+	undecided bool   // the search has ended without the original, but has seen another job of the key
 }
 
 // compareWith is given the earlier jobs of r's key, newest first, and keeps in r.newest the one that replaces r. It
@@ -92,7 +98,7 @@ func (r *redrivenJob) compareWith(job keyedJob) (decided bool) {
 		}
 	// The job has the same value as r, so it is r's original.
 	case sameValue:
-		decided = true
+		decided, r.original = true, job.offset
 		if r.newest.published < job.published { // a delayed job replaces none that was published after it
 			r.newest = keyedJob{}
 		}
@@ -116,10 +122,13 @@ func NewSearch(here txn.Target, first uint64, offsets []uint64, aborted func(uin
 // HasDecided reports whether TakeDecided has a job.
 func (s *Search) HasDecided() bool { return len(s.decided) > 0 }
 
-// TakeDecided passes each newly decided job to take, with the job that replaces it or 0.
-func (s *Search) TakeDecided(take func(job, replacement uint64)) {
+// TakeDecided passes each newly decided job to take. intact is the offset from which retention has removed no message.
+func (s *Search) TakeDecided(intact uint64, take func(job uint64, v queue.RedriveVerdict)) {
 	for _, job := range s.decided {
-		take(job.offset, job.newest.offset)
+		// Any other job is new to the queue, or has its place in a flow.
+		hasDiedHere := job.addressed && job.published == 0 && !job.origin.IsStep()
+		hasGap := job.original < intact || job.undecided
+		take(job.offset, queue.RedriveVerdict{ReplacedBy: job.newest.offset, MayBeOutdated: hasDiedHere && hasGap})
 	}
 	s.decided = nil
 }
@@ -172,11 +181,12 @@ func (s *Search) Step(log *storage.Log, stepBytes int) error {
 }
 
 // finish decides the jobs whose originals were not found. Such an original may be in another topic, so no job is
-// known to be newer, and the redriven job runs.
+// known to be newer.
 func (s *Search) finish() {
 	s.giveUpFrom(0)
 	for _, open := range s.open {
 		for _, r := range open {
+			r.undecided = r.newest.published != 0 // as after a compaction, which keeps only the newer job
 			r.newest = keyedJob{}
 			s.decided = append(s.decided, r)
 		}
@@ -251,7 +261,8 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 			own, _ := jobwire.CutRedriven(record.Headers)
 			forAnother := c.Addressee != 0 && c.Addressee != s.Generation
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
-				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own), outside: forAnother || offset < s.queueStart})
+				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own),
+				addressed: c.Addressee != 0 && !forAnother, outside: forAnother || offset < s.queueStart})
 		}
 	}
 	return jobs, c.Bytes, nil

@@ -1,0 +1,87 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/test/testenv"
+)
+
+func TestACancelledJobKeepsItsKeyAcrossARecovery(t *testing.T) {
+	withReplays(t, func(s *chunkSite, interrupt func()) {
+		q := s.queue(client.Ordered(), client.Visibility(time.Hour))
+		first := s.send(stepWithKey("first", "k")).Job()
+		s.send(stepWithKey("second", "k"))
+		release := make(chan struct{})
+		started := startWorkers(s.T, q, 2, func(_ context.Context, d *client.Delivery) error {
+			if string(d.Value) == "first" {
+				<-release
+			}
+			return nil
+		})
+		free := sync.OnceFunc(func() { close(release) })
+		defer free()
+		testenv.Sleep(time.Second)
+		_, err := q.Cancel(s.Context(), first)
+		require.NoError(s, err)
+		interrupt()
+		testenv.Sleep(4 * time.Second)
+		require.EqualValues(s, 1, started.Load(), "the handler of the cancelled job is still running")
+		free()
+		testenv.Sleep(10 * time.Second)
+		require.EqualValues(s, 2, started.Load())
+	})
+}
+
+func TestAnOutdatedJobIsNotRetriedAfterARecovery(t *testing.T) {
+	withReplays(t, func(s *chunkSite, interrupt func()) {
+		q := s.queue(client.Latest())
+		release := make(chan struct{})
+		started := startWorkers(s.T, q, 2, func(_ context.Context, d *client.Delivery) error {
+			if string(d.Value) == "v1" {
+				<-release
+				return errors.New("failed")
+			}
+			return nil
+		})
+		for _, value := range []string{"v1", "v2"} {
+			s.send(stepWithKey(value, "k"))
+			testenv.Sleep(time.Second)
+		}
+		interrupt()
+		close(release)
+		testenv.Sleep(time.Minute)
+		require.EqualValues(s, 2, started.Load())
+		require.Equal(s, protocol.StateExpired, s.statusAt(q, 0).State)
+	})
+}
+
+func TestARedriveUnderLatestIsRefusedOnceNewerJobsMayBeRemoved(t *testing.T) {
+	onFlowSite(t, 1, client.Latest(), func(s flowSite) {
+		s.enqueue("a", version("v1"))
+		s.take("a", "v1", dying)
+		s.enqueue("a", version("v2"))
+		s.take("a", "v2", succeeding)
+		_, err := s.cl.TrimTopic(s.Context(), "a", 0, protocol.End, false)
+		require.NoError(s, err)
+		s.redriveAll()
+		require.Empty(s, s.drain("a"))
+		require.EqualValues(s, 1, s.waitingLetters())
+
+		isRefused := func(letter *client.Record) bool {
+			return bytes.Contains(letter.Headers, []byte(queue.ReasonMayBeOutdated))
+		}
+		_, err = s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Into: "a", Filter: isRefused})
+		require.NoError(s, err)
+		require.Equal(s, []string{"v1"}, s.drain("a"), "the reason names this way")
+	})
+}
