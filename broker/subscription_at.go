@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // startOffsets has the first offset of a new subscription in each partition. If it is nil, the spec's position applies.
@@ -40,7 +41,8 @@ func (b *Broker) CreateSubscriptionAt(ctx context.Context, topic string, spec pr
 	if err != nil {
 		return err
 	}
-	spec.From, spec.Settings = protocol.Start, spec.Settings.WithPaused(false) // a partition that misses the record skips nothing
+	spec.From = settingrules.NamedStart(protocol.Start) // a partition that misses the record skips nothing
+	spec.Settings = spec.Settings.WithPaused(false)
 	return b.catalog.edit(t, func() error {
 		if b.catalog.subscription(t, spec.Name) != nil {
 			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, topic)}

@@ -19,7 +19,8 @@ import (
 // jobs again, so a label of the topic remembers when it was removed, and its successor starts at that time. Offsets
 // would not fit a label if the topic has many partitions, and after a restore they could lie beyond the log's end.
 //
-// A removal after disconnect_timeout is not remembered: nobody has agreed to give up that queue's backlog.
+// A removal after disconnect_timeout gets no label, because nobody has agreed to give up that queue's backlog. Each
+// partition remembers which jobs it had finished instead.
 
 const (
 	removedLabel     = "queue.removed." // followed by the queue's name; the value is in ns since 1970
@@ -96,13 +97,10 @@ func (t *Topic) removedQueues() map[string]uint64 {
 }
 
 // startOf returns where a new queue starts. Unless its request names a start, that is the end of a removed queue of the
-// same name, or else the oldest message.
+// same name, or else the oldest message. The partitions can still tell from the result whether a start was named.
 func (t *Topic) startOf(spec *protocol.SubscriptionSpec) protocol.Position {
-	if spec.From.Kind != protocol.PositionStart {
-		return spec.From
-	}
 	if at, wasRemoved := t.removedQueues()[spec.Name]; wasRemoved && !settingrules.NamesStart(spec) {
 		return protocol.Position{Kind: protocol.PositionTime, Value: at}
 	}
-	return protocol.Start
+	return spec.From
 }

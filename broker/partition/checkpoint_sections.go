@@ -73,6 +73,9 @@ func (st *state) sections() []checkpoint.Section {
 
 		// 37: the running jobs that are cancelled or outdated
 		{Tag: 37, Save: st.saveRunning, Restore: st.restoreRunning},
+
+		// 38: what the successors of removed queues must not run
+		{Tag: 38, Save: st.savePredecessors, Restore: st.restorePredecessors},
 	}
 }
 

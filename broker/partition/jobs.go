@@ -131,6 +131,10 @@ func (q jobQueue) Unlock()            { q.state.Unlock() }
 func (q jobQueue) Extend(end uint64)  { q.extend(end) }
 func (q jobQueue) MayHaveSteps() bool { return q.state.transactions.Used() }
 
+func (q jobQueue) CancelledEarlier() []uint64 {
+	return q.state.predecessors.named(q.spec.Name).cancelled
+}
+
 // Watch returns the queue's list of recent changes, for a client that waits for jobs to end. It also sets
 // state.watched, without which changes of delayed messages are not reported to the queues.
 func (q jobQueue) Watch() *jobs.Changes {

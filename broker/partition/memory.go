@@ -21,7 +21,7 @@ const keptScratch = 4 << 10
 // change.
 func (st *state) measureSmallState() {
 	p := st.part
-	queues, indexes := int64(0), st.tickets.Memory()+st.traces.Memory()
+	queues, indexes := int64(0), st.tickets.Memory()+st.traces.Memory()+st.predecessors.memory()
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.observers+q.meter.Workers.Absent)
 		queues += progressMemory * int64(len(q.progress))

@@ -303,6 +303,7 @@ func (st *state) rebuildState() (err error) {
 	old, oldPriorities := st.queues, st.priorities
 	st.resetPriorities()
 	st.rebuilds++
+	st.predecessors = nil
 	st.cron.Reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items = st.record.Items[:0]

@@ -11,12 +11,16 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// A replay leaves out the jobs that were cancelled, and the redriven copies of jobs that it delivers itself. Only the log
-// knows those, so a rewound queue leases nothing until a search has found them. They are then taken out by the records
-// of a withdrawal, so that recovery needs no search to reach the same state.
+// A replay leaves out cancelled work, and the redriven copies of jobs that it delivers itself. Only the log knows those,
+// so a rewound queue leases nothing until a search has found them. They are then taken out by the records of a
+// withdrawal, so that recovery needs no search to reach the same state.
+//
+// Cancelled work is a job that was cancelled itself, as a redriven copy, or in a later step of its flow. The
+// cancellations of a removed queue of the same name count too.
 
 // maxDeadContents bounds the dead jobs that a search remembers. The copies of further ones are replayed too.
 const maxDeadContents = 1 << 18
@@ -27,27 +31,37 @@ const maxDeadContents = 1 << 18
 type leftOutSearch struct {
 	generation  uint32
 	name        string
+	here        txn.Target
 	replayed    uint64 // the first offset of the replay
 	after, last uint64 // the frames with indexes in (after, last] are still to be read
 
-	dead  map[uint64]int // by contentHash: how many replayed jobs have died, and have had no copy since
-	found flow.Ranges    // in any order; they may overlap
+	dead       map[uint64][]uint64 // by contentHash: the replayed jobs that have died, and have had no copy since
+	remembered int                 // how many have been entered in dead
+	originals  map[uint64]uint64   // by the offset of a copy
+
+	// found has what is to be left out, by generation; the ranges are in any order, and may overlap. Removed queues have
+	// entries too, because only the record of their removal shows whether they had this name.
+	found map[uint32]flow.Ranges
 }
 
-// startLeftOutSearch begins the search if the queue has finished jobs to replay, and any of them may be left out.
+// startLeftOutSearch begins the search if the queue has finished jobs to replay.
 func (q *queueState) startLeftOutSearch() {
 	q.leftOutSearch, q.leftOut = nil, nil
 	first, replays := q.nextRepeat(0)
-	mayFindAny := q.machine.Withdrawals().Cancelled > 0 || q.machine.Counts().Dead > 0
-	if !replays || !mayFindAny {
+	if !replays {
 		return
 	}
 	next, _, err := q.state.IndexOf(min(first, q.rewinds.replayed))
 	if err != nil { // removed or damaged, so the whole log is read
 		next = 1
 	}
-	q.leftOutSearch = &leftOutSearch{generation: q.generation, name: q.spec.Name, replayed: q.rewinds.replayed,
-		after: next - 1, last: q.rewinds.began, dead: make(map[uint64]int)}
+	s := &leftOutSearch{generation: q.generation, name: q.spec.Name, here: q.part.partLog.AsTarget(),
+		replayed: q.rewinds.replayed, after: next - 1, last: q.rewinds.began,
+		dead: map[uint64][]uint64{}, originals: map[uint64]uint64{}, found: map[uint32]flow.Ranges{q.generation: nil}}
+	for _, generation := range q.state.removed {
+		s.found[generation] = nil
+	}
+	q.leftOutSearch = s
 	q.part.rt.backfills.Put(q.part)
 }
 
@@ -78,12 +92,14 @@ func (p *Core) stepLeftOutSearches() (more bool, err error) {
 func (s *leftOutSearch) step(log *storage.Log, bytes int64) error {
 	messages := logread.Cursor{Reader: log.FrameReader()}
 	defer messages.Reader.Close()
+	tickets := log.FrameReader()
+	defer tickets.Close()
 	err := log.Replay(s.after, func(f protocol.Frame) error {
 		if f.Index() > s.last {
 			s.after = s.last
 			return logread.ErrSearchEnded
 		}
-		s.examine(f, &messages)
+		s.examine(f, &messages, tickets)
 		s.after = f.Index()
 		bytes -= int64(len(f))
 		if bytes <= int64(messages.Bytes) {
@@ -101,40 +117,106 @@ func (s *leftOutSearch) step(log *storage.Log, bytes int64) error {
 }
 
 // examine notes what a control record or a marked frame says about the queue's jobs.
-func (s *leftOutSearch) examine(f protocol.Frame, messages *logread.Cursor) {
+func (s *leftOutSearch) examine(f protocol.Frame, messages *logread.Cursor, tickets *storage.FrameReader) {
 	switch f.Opcode() {
 	case protocol.ControlNone:
 		s.findCopies(f)
 	case protocol.ControlBatchCancel: // of a job that had died, or had returned a batch
 		var c flow.Cancellation
-		if c.Decode(f.Body()) == nil && c.Generation == s.generation && !flows.CancelledByPurge(&c) {
-			s.leaveOut(c.Layout.Parent, c.Layout.Parent+1)
+		if c.Decode(f.Body()) == nil && s.concerns(c.Generation) {
+			s.noteCancelled(c.Generation, flow.Range{Base: c.Layout.Parent, End: c.Layout.Parent + 1}, c.Reason, messages)
+		}
+	case protocol.ControlCancel: // of a delayed message, which may be a step
+		var r protocol.CancelRecord
+		if r.Decode(f.Body()) == nil && r.Due == 0 {
+			s.noteCancelledTicket(r.Index, tickets)
 		}
 	case protocol.ControlSettle:
 		var r protocol.SettleRecord
-		if r.Decode(f.Body()) != nil || r.Generation != s.generation {
+		if r.Decode(f.Body()) != nil || !s.concerns(r.Generation) {
 			return
 		}
 		for i := range r.Items {
 			if it := &r.Items[i]; queue.CauseOf(it) == queue.CauseCancelled {
-				s.leaveOut(it.Base, it.End())
-			} else if it.Verb == protocol.SettledDying {
+				s.noteCancelled(r.Generation, flow.Range{Base: it.Base, End: it.End()}, it.Reason, messages)
+			} else if it.Verb == protocol.SettledDying && r.Generation == s.generation {
 				s.noteDead(max(it.Base, s.replayed), it.End(), messages)
 			}
+		}
+	case protocol.ControlSubscr:
+		var r protocol.SubscriptionRecord
+		if r.Decode(f.Body()) == nil && r.Action == protocol.SubscriptionRemoved && r.Spec.Name == s.name {
+			s.found[s.generation] = append(s.found[s.generation], s.found[r.Generation]...)
 		}
 	}
 }
 
-func (s *leftOutSearch) leaveOut(base, end uint64) {
-	s.found = s.found.Add(flow.Range{Base: base, End: end})
+// concerns reports whether a queue is the rewound one, or may be a predecessor of it.
+func (s *leftOutSearch) concerns(generation uint32) bool {
+	_, listed := s.found[generation]
+	return listed
+}
+
+func (s *leftOutSearch) leaveOut(generation uint32, offset uint64) {
+	s.found[generation] = s.found[generation].Add(flow.Range{Base: offset, End: offset + 1})
+}
+
+// noteCancelled leaves out cancelled jobs, with the earlier jobs whose replay would do their work after all. A purge
+// cancels batches too, but purged work is replayed.
+func (s *leftOutSearch) noteCancelled(generation uint32, jobs flow.Range, reason string, messages *logread.Cursor) {
+	if flows.CancelledByPurge(reason) {
+		return
+	}
+	s.found[generation] = s.found[generation].Add(jobs)
+	for offset := jobs.Base; offset < jobs.End; offset++ {
+		record := messages.At(offset)
+		if origin, isStep := messages.StepOrigin(&record); isStep {
+			s.leaveOutFlow(generation, origin)
+		}
+		s.leaveOutOriginal(generation, offset)
+	}
+}
+
+// noteCancelledTicket leaves out the flow of a delayed step that was cancelled.
+func (s *leftOutSearch) noteCancelledTicket(ticket uint64, tickets *storage.FrameReader) {
+	f, err := tickets.Read(ticket)
+	if err != nil {
+		return
+	}
+	step, isStep := logread.ScheduledStep(f)
+	origin, hasOrigin := flow.OriginOf(step.Headers)
+	if !isStep || !hasOrigin {
+		return
+	}
+	delayed, _ := protocol.Scheduled(f) // ScheduledStep has decoded it
+	if generation, addressed := flow.Addressee(new(delayed.Prelude())); addressed && s.concerns(generation) {
+		s.leaveOutFlow(generation, origin)
+	}
+}
+
+// leaveOutFlow leaves out the first job of a flow, if that is in this partition.
+func (s *leftOutSearch) leaveOutFlow(generation uint32, o flow.Origin) {
+	if o.TopicID == s.here.ID && o.First.Partition == s.here.Partition {
+		s.leaveOut(generation, o.First.Offset)
+		s.leaveOutOriginal(generation, o.First.Offset)
+	}
+}
+
+// leaveOutOriginal leaves out the dead job of which the one at offset is a copy, if there is any.
+func (s *leftOutSearch) leaveOutOriginal(generation uint32, offset uint64) {
+	for original, isCopy := s.originals[offset]; isCopy; original, isCopy = s.originals[original] {
+		s.leaveOut(generation, original)
+	}
 }
 
 // noteDead remembers the contents of the dead jobs [base, end), because a copy does not name its original. The copy of a
 // job that cannot be read is replayed.
 func (s *leftOutSearch) noteDead(base, end uint64, messages *logread.Cursor) {
-	for offset := base; offset < end && len(s.dead) < maxDeadContents; offset++ {
+	for offset := base; offset < end && s.remembered < maxDeadContents; offset++ {
 		if record := messages.At(offset); record.Span > 0 {
-			s.dead[contentHash(&record)]++
+			hash := contentHash(&record)
+			s.dead[hash] = append(s.dead[hash], offset)
+			s.remembered++
 		}
 	}
 }
@@ -148,14 +230,12 @@ func (s *leftOutSearch) findCopies(f protocol.Frame) {
 	}
 	for it := protocol.Records(f); it.Next(); {
 		hash := contentHash(&it.Record)
-		if s.dead[hash] == 0 {
+		dead := s.dead[hash]
+		if len(dead) == 0 {
 			continue
 		}
-		s.dead[hash]--
-		if s.dead[hash] == 0 {
-			delete(s.dead, hash)
-		}
-		s.leaveOut(it.Record.Offset, it.Record.Offset+1)
+		s.originals[it.Record.Offset], s.dead[hash] = dead[0], dead[1:]
+		s.leaveOut(s.generation, it.Record.Offset)
 	}
 }
 
@@ -166,7 +246,8 @@ func contentHash(r *protocol.Record) uint64 {
 
 // endLeftOutSearch gives the queue the result of a search, unless a rewind or a rebuild has replaced that search.
 func (h *queueHandle) endLeftOutSearch(s *leftOutSearch) error {
-	slices.SortFunc(s.found, func(a, b flow.Range) int { return cmp.Compare(a.Base, b.Base) })
+	found := s.found[s.generation]
+	slices.SortFunc(found, func(a, b flow.Range) int { return cmp.Compare(a.Base, b.Base) })
 	st, err := h.part.openAvailableForChange()
 	if err != nil {
 		return err
@@ -176,7 +257,7 @@ func (h *queueHandle) endLeftOutSearch(s *leftOutSearch) error {
 		st.Unlock()
 		return nil
 	}
-	q.leftOutSearch, q.leftOut = nil, s.found
+	q.leftOutSearch, q.leftOut = nil, found
 	q.withdrawLeftOut()
 	_, ready, err := st.appendSettled(q)
 	st.unlock(q)

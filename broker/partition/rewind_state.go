@@ -181,7 +181,6 @@ func (st *state) replayRewind(f protocol.Frame) error {
 // new flow. So are the jobs whose batches are still active.
 func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 	st, w := q.state, &q.rewinds
-	q.flows.Batches.ForgetByAddress(r.From, r.End)
 	parents := q.flows.Batches.ActiveParents(q.machine)
 	unreached := w.unfinishedFrom(r.End) // by the previous replay, whose filter is behind
 	w.unfinished = nil

@@ -87,9 +87,10 @@ type state struct {
 	appendFailed bool     // the last append failed
 	noSpace      bool     // it failed for lack of space
 	removed      []uint32 // removed generations, for partitions that missed the removal
+	predecessors predecessors
 }
 
-// shift moves the deadlines of all queues by that many ns after somebody has set the system clock, so that leases and
+// shift moves the deadlines of all queues by that many ns after the system clock was set, so that leases and
 // backoffs keep their durations. Delays and expiries are wall-clock times, and are not moved.
 func (st *state) shift(by int64) {
 	st.resumed += by

@@ -29,6 +29,10 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		r.Start = p.log.Written().Offset
 		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
 	}
+	if r.Action == protocol.SubscriptionCreated {
+		r = new(*r)
+		r.Start = max(r.Start, st.predecessors.continuedBy(&r.Spec).floor)
+	}
 	index, changed, removed, err := st.appendSubscription(r)
 	if changed != nil && err == nil { // the topic may have a thousand others, which are as before
 		st.measureSmallState()
@@ -89,6 +93,7 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 		st.noteRemoved(r.Generation)
 		if q != nil {
 			q.removed = true
+			st.predecessors.add(q)
 			delete(st.queues, r.Generation)
 			if st.generations[q.spec.Name] == r.Generation {
 				delete(st.generations, q.spec.Name)
@@ -115,6 +120,9 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = st.newQueue(r)
 		q.machine = st.priorities.New(r.Generation, r.Start, config)
+		for _, finished := range st.predecessors.continuedBy(&r.Spec).finished {
+			q.machine.Skip(finished.Base, finished.End)
+		}
 		// The messages that are already in the log are the queue's history, as after a rewind.
 		if replaysHistory(r.Spec.From) && r.Start < at.Offset {
 			q.machine.SetHistory(at.Offset)

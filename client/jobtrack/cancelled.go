@@ -89,6 +89,9 @@ func (c *CancellationChecker) Step(ctx context.Context, origin protocol.Address,
 	if !strings.HasPrefix(report.Items[0].Error, jobwire.ReasonCancelled) {
 		return false
 	}
+	if inRemovedQueue := report.Items[0].State == protocol.StateAny; inRemovedQueue {
+		return true
+	}
 	// Letters outlast their topic, and in a new topic of that name the address belongs to another job.
 	created, err := c.creationOf(ctx, from)
 	c.failed[from] = err

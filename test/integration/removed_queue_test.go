@@ -71,6 +71,69 @@ func TestATopicRemembersItsLatestRemovedQueuesAcrossARestart(t *testing.T) {
 		info, err := c.DescribeSubscription(t.Context(), "jobs", "q")
 		require.NoError(t, err)
 		require.EqualValues(t, 5, info.Counts.Ready, "a named start is obeyed")
-		require.Equal(t, protocol.Start, info.Spec.From)
+		require.Equal(t, "start", info.Spec.From.String())
+	})
+}
+
+func TestAQueueThatWasRemovedAsIdleRepeatsNoFinishedJob(t *testing.T) {
+	withReplays(t, func(s *chunkSite, interrupt func()) {
+		removeAsIdle := func() {
+			s.queueOf(s.cl, "q", client.DisconnectTimeout(time.Second))
+			testenv.Sleep(time.Minute)
+			_, err := s.cl.DescribeSubscription(s.Context(), "t", "q")
+			require.ErrorIs(s, err, protocol.UnknownSubscription)
+			interrupt()
+		}
+		q := s.queueOf(s.cl, "q")
+		s.sendEvents("finished", "unfinished", "finished too")
+		s.handle(q, 3, func(d *client.Delivery) error {
+			if d.Offset == 1 {
+				return d.Snooze(s.Context(), time.Hour, "")
+			}
+			return d.Ack(s.Context())
+		})
+		removeAsIdle()
+		s.sendEvents("later")
+		s.queueOf(s.cl, "q")
+		interrupt()
+		require.Equal(s, []string{"unfinished", "later"}, s.received())
+
+		removeAsIdle()
+		s.queueOf(s.cl, "q", client.BeginAt(protocol.Start))
+		require.Len(s, s.received(), 4, "a named start is obeyed")
+	})
+}
+
+func TestCancellationsOutlastARewindAndTheRemovalOfTheirQueue(t *testing.T) {
+	withReplays(t, func(s *chunkSite, interrupt func()) {
+		q := s.queueOf(s.cl, "q")
+		s.sendEvents("dead", "finished", "waiting")
+		cancel := func(offset uint64) {
+			_, err := q.Cancel(s.Context(), client.JobAt(0, offset))
+			require.NoError(s, err)
+		}
+		requireNoCancelledJobRuns := func() {
+			s.rewind(protocol.Start)
+			stats, err := s.cl.Redrive(s.Context(), "t.dlq", client.RedriveOptions{})
+			require.NoError(s, err)
+			require.EqualValues(s, 1, stats.Cancelled)
+			require.Equal(s, []string{"finished"}, s.received())
+		}
+		cancel(2)
+		s.handle(q, 2, func(d *client.Delivery) error {
+			if d.Offset == 0 {
+				return d.Dead(s.Context(), "failed")
+			}
+			return d.Ack(s.Context())
+		})
+		testenv.Sleep(time.Second)
+		cancel(0)
+		requireNoCancelledJobRuns()
+		for range 2 {
+			require.NoError(s, s.cl.DeleteSubscription(s.Context(), "t", "q"))
+			interrupt()
+			s.queueOf(s.cl, "q")
+			requireNoCancelledJobRuns()
+		}
 	})
 }

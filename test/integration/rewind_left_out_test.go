@@ -41,3 +41,30 @@ func TestARewindLeavesOutCancelledJobsAndTheCopiesOfReplayedOnes(t *testing.T) {
 		})
 	}
 }
+
+func TestARewindLeavesOutAJobWhoseStepOrCopyWasCancelled(t *testing.T) {
+	for name, end := range map[string]client.Handler{
+		"step":         continuing(step("next")),
+		"delayed step": continuing(stepIn("", "next", time.Hour)),
+		"copy":         dying,
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFlowSite(t, 1, client.Prefetch(1), func(s flowSite) {
+				s.enqueue("a", step("plain"))
+				s.take("a", "plain", succeeding)
+				first := s.enqueue("a", step("first"))
+				s.take("a", "first", end)
+				if name == "copy" {
+					s.redriveAll()
+				}
+				status, err := s.queues["a"].Cancel(s.Context(), first.Follow())
+				require.NoError(s, err)
+				require.Equal(s, protocol.StateCancelled, status.State)
+
+				_, err = s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "a", Queue: "q"})
+				require.NoError(s, err)
+				require.Equal(s, []string{"plain"}, s.drain("a"))
+			})
+		})
+	}
+}

@@ -29,6 +29,9 @@ const LevelThinnedKeys Level = 10
 // LevelRunningJobs lets a checkpoint list the running jobs that are cancelled or outdated. Release 0.10.0 would refuse it.
 const LevelRunningJobs Level = 10
 
+// LevelRemovedQueues lets a checkpoint list the finished and cancelled jobs of removed queues, which 0.10.0 would refuse too.
+const LevelRemovedQueues Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

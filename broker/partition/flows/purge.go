@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/partition/flows/flowstate"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/protocol/flow"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
@@ -92,5 +91,5 @@ func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) 
 	return 0, true
 }
 
-// CancelledByPurge reports whether a batch was cancelled only because its jobs were purged.
-func CancelledByPurge(c *flow.Cancellation) bool { return c.Reason == reasonPurged }
+// CancelledByPurge reports whether the reason of a cancellation says that the jobs of a batch were purged.
+func CancelledByPurge(reason string) bool { return reason == reasonPurged }

@@ -87,6 +87,8 @@ type Locked interface {
 	Ticket(index uint64) (t delaystate.Ticket, waiting bool, end []logindex.Range)
 	// MayHaveSteps is false if no flow has reached the partition.
 	MayHaveSteps() bool
+	// CancelledEarlier lists the dead jobs that removed queues of the same name have cancelled, in ascending order.
+	CancelledEarlier() []uint64
 }
 
 // Finder looks up the jobs of one partition.

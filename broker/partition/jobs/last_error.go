@@ -18,7 +18,7 @@ const maxRecallBytes = 64 << 20
 
 // Inspect serves MESSAGE_INSPECT: it returns the state and the last error of each selected job. For a dead step whose
 // flow was cancelled, the error is the reason of that cancellation. Done does not describe the job here: it says that
-// the queue remembers some dead steps.
+// the queue remembers some dead steps. A dead job that a removed queue of the same name has cancelled has StateAny.
 func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobwire.Report, err error) {
 	if _, err := x.log.Ready(); err != nil {
 		return report, err
@@ -31,12 +31,19 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 		return report, err
 	}
 	err = opened.With(func(q Queue) {
+		earlier := q.CancelledEarlier()
+		remembersDeaths := q.Batches.DeadSteps() > 0 || len(earlier) > 0
 		for _, offset := range m.Offsets {
 			last, _ := q.Machine.LastFailure(offset)
+			it := jobwire.Item{State: q.Machine.State(offset), Done: remembersDeaths, Error: last.Error}
+			_, cancelledEarlier := slices.BinarySearch(earlier, offset)
+			isFinished := it.State == protocol.StateAny || it.State == protocol.StateSettled
 			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
-				last.Error = fate.Cancelled // see cancelledflow
+				it.Error = fate.Cancelled
+			} else if cancelledEarlier && isFinished {
+				it.State, it.Error = protocol.StateAny, jobwire.ReasonCancelled+" in a removed queue of this name"
 			}
-			report.Items = append(report.Items, jobwire.Item{State: q.Machine.State(offset), Done: q.Batches.DeadSteps() > 0, Error: last.Error})
+			report.Items = append(report.Items, it)
 		}
 	})
 	return report, err

@@ -216,21 +216,17 @@ func (t *Table) ExpectsCopies() bool {
 	return t != nil && uint64(len(t.dead.byOffset)) > t.dead.byAddress
 }
 
-// ForgetByAddress removes the jobs of [base, end) that were entered with DeathByAddress, because they run again.
-func (t *Table) ForgetByAddress(base, end uint64) {
+// CancelledDeaths returns the offsets of the dead jobs that must not be redriven, in no order.
+func (t *Table) CancelledDeaths() (offsets []uint64) {
 	if t == nil {
-		return
+		return nil
 	}
-	d := &t.dead
-	for job := range d.byOffset {
-		if fate, _ := t.FateOf(job); fate.ByAddress && base <= job && job < end {
-			d.order.Remove(d.byFingerprint[job])
-			delete(d.byFingerprint, job)
-			delete(d.byOffset, job)
-			d.byAddress--
+	for offset, s := range t.dead.byOffset {
+		if t.dead.cancellation(s) != "" {
+			offsets = append(offsets, offset)
 		}
 	}
-	d.limitCopies()
+	return offsets
 }
 
 // ApplyDeadSteps applies a DEAD_STEPS record: it forgets as many old steps as the record says, and remembers the new
