@@ -208,10 +208,10 @@ func (b *Broker) pendingTransactions() (n uint64) {
 // checkAddressees checks a transaction's redriven messages, each of which may be addressed to one queue of t.
 // redrives.Topic.Admit compares them with the topic's queues.
 func (t *Topic) checkAddressees(frames []byte) error {
-	queues := func(yield func(uint32, string) bool) {
+	queues := func(yield func(redrives.Queue) bool) {
 		t.subs.byGen.Range(func(_, value any) bool {
 			s := value.(*subscription)
-			return yield(s.generation, s.name)
+			return yield(redrives.Queue{Generation: s.generation, Name: s.name, Filter: s.pattern.Load()})
 		})
 	}
 	topic := redrives.Topic{Name: t.name, Queues: queues}

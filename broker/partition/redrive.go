@@ -22,7 +22,7 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 		return nil
 	}
 	p := st.part
-	topic := redrives.Topic{Name: p.topic.Name(), Queues: st.queueNames}
+	topic := redrives.Topic{Name: p.topic.Name(), Queues: st.addressees}
 	for i := range runs {
 		if err := topic.Admit(runs[i].Run.Bytes); err != nil {
 			return p.partLog.At(err)
@@ -37,10 +37,10 @@ func (st *state) checkRedriven(runs []storage.Entry) error {
 	return nil
 }
 
-// queueNames yields the generation and the name of each queue.
-func (st *state) queueNames(yield func(uint32, string) bool) {
+// addressees yields the queues to which a job can be redriven.
+func (st *state) addressees(yield func(redrives.Queue) bool) {
 	for generation, q := range st.queues {
-		if !yield(generation, q.spec.Name) {
+		if !yield(redrives.Queue{Generation: generation, Name: q.spec.Name, Filter: q.filter.Pattern()}) {
 			return
 		}
 	}

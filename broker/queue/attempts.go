@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// AttemptLimits returns a message's own limit on attempts, which replaces Config.MaxAttempts, or 0 if it has none. It is
+// AttemptLimits returns a message's own limit on attempts, or 0 if it has none; see Config.AttemptLimit. It is
 // called only for messages that fail. nil = no message has one.
 type AttemptLimits func(offset uint64) uint16
 
@@ -42,15 +42,22 @@ func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop
 	return q.c.AttemptLimit(limit), stop
 }
 
+// defaultMaxAttempts is the limit of a queue that names none.
+var defaultMaxAttempts = uint16(protocol.SettingMaxAttempts.Spec().Default)
+
 // AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
+//
+// A publisher does not know every queue of its topic, so a message can lower a limit that a queue has chosen, but not
+// raise it. Stored settings do not show whether the default was named, so the default counts as no choice.
 func (c *Config) AttemptLimit(own uint16) uint16 {
-	// These queues make a promise to their workers, which no publisher may break.
-	neverRepeats := c.MaxAttempts == 1
 	neverSkips := c.Ordered && c.MaxAttempts == 0
-	if own == 0 || neverRepeats || neverSkips || c.LastStop {
+	switch {
+	case own == 0, neverSkips, c.LastStop:
 		return c.MaxAttempts
+	case c.MaxAttempts == 0, c.MaxAttempts == defaultMaxAttempts:
+		return own
 	}
-	return own
+	return min(own, c.MaxAttempts)
 }
 
 // nack records a failed attempt for the leased messages that all describes. Each is retried after a delay, or dies if

@@ -26,7 +26,8 @@ func TestAQueueOfDeadLettersRetriesWithoutALimitAndWithABackoff(t *testing.T) {
 	require.Zero(t, ConfigOf("t", withoutBackoff(5)).BackoffMin)
 }
 
-func TestAMessageCannotMakeAQueueWithOneAttemptRepeatIt(t *testing.T) {
-	require.EqualValues(t, 1, new(Config{MaxAttempts: 1}).AttemptLimit(4))
-	require.EqualValues(t, 4, new(Config{MaxAttempts: 2}).AttemptLimit(4))
+func TestAMessageRaisesOnlyTheDefaultLimitOnAttempts(t *testing.T) {
+	for ofQueue, want := range map[uint16]uint16{0: 8, 1: 1, 2: 2, 5: 8, 6: 6, 9: 8} {
+		require.Equal(t, want, new(Config{MaxAttempts: ofQueue}).AttemptLimit(8), "max_attempts=%d", ofQueue)
+	}
 }

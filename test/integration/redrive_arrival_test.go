@@ -50,7 +50,7 @@ func forEachRedrive(t *testing.T, kinds []client.RedriveOptions, test func(s flo
 }
 
 // Guarantee: a redrive loses no letter, and reaches only the queue that failed.
-func TestARedriveArrivesAlthoughTheFilterChangesMeanwhile(t *testing.T) {
+func TestTheBrokerRefusesARedriveThatTheFilterExcludes(t *testing.T) {
 	forEachRedrive(t, []client.RedriveOptions{{}, {Into: "a"}}, func(s flowSite, o client.RedriveOptions) {
 		s.addQueue("unrelated", client.Match("type=x"))
 		s.addQueue("related", client.Match("type=a"))
@@ -58,6 +58,12 @@ func TestARedriveArrivesAlthoughTheFilterChangesMeanwhile(t *testing.T) {
 		s.take("a", "a", dying)
 		s.take("related", "a", succeeding)
 		stats, err := s.redriveDuring(o, func() { s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b")) })
+		require.ErrorContains(s, err, "the filter of queue q of a excludes a redriven job")
+		require.EqualValues(s, 1, stats.Failed)
+		require.Empty(s, s.drain("a"))
+
+		s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=a"))
+		stats, err = s.cl.Redrive(s.Context(), "dead", o)
 		require.NoError(s, err)
 		require.EqualValues(s, 1, stats.Redriven)
 		require.Equal(s, []string{"a"}, s.drain("a"))
@@ -190,11 +196,12 @@ func TestAStepOfItsOwnQueueReplacesARedrivenJob(t *testing.T) {
 func TestRequireMatchAcceptsACopyThatBypassesTheFilter(t *testing.T) {
 	forEachRedrive(t, []client.RedriveOptions{{}}, func(s flowSite, o client.RedriveOptions) {
 		s.enqueue("a", event("a"))
-		s.take("a", "a", dying)
+		s.take("a", "a", continuing(step("next")))
+		s.take("a", "next", dying)
 		_, err := s.cl.AlterTopic(s.Context(), "a", protocol.TopicSettings{{ID: protocol.SettingRequireMatch, Value: 1}})
 		require.NoError(s, err)
-		_, err = s.redriveDuring(o, func() { s.queues["a"] = ensuredQueue(s.T, s.cl, "a", "q", client.Match("type=b")) })
+		_, err = s.redriveDuring(o, func() {})
 		require.NoError(s, err)
-		require.Equal(s, []string{"a"}, s.drain("a"))
+		require.Equal(s, []string{"next"}, s.drain("a"))
 	})
 }

@@ -55,6 +55,9 @@ func (f *Filter) Set(text string, from uint64) {
 // Active reports whether there is a pattern.
 func (f *Filter) Active() bool { return f.pattern != nil }
 
+// Pattern returns the pattern, or nil.
+func (f *Filter) Pattern() *match.Pattern { return f.pattern }
+
 // Limit is the offset up to which the queue may take messages.
 func (f *Filter) Limit() uint64 {
 	if !f.Active() {

@@ -5,20 +5,29 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/partition/filters"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/match"
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
 // Topic is what the marks of redriven frames are checked against.
 type Topic struct {
 	Name   string
-	Queues iter.Seq2[uint32, string] // generations and names
+	Queues iter.Seq[Queue]
+}
+
+// Queue is a queue of a Topic.
+type Queue struct {
+	Generation uint32
+	Name       string
+	Filter     *match.Pattern // nil = none
 }
 
 // Admit checks the frames of a publish that are redriven to a particular queue. It refuses them if the topic has no
-// such queue, because nobody would get them and their dead letters must stay. In a frame for only one queue, it
-// writes the ticket that is stored, in place. The frames have been verified.
+// such queue, or if that queue's filter excludes them, so that their dead letters stay. In a frame for only one queue,
+// it writes the ticket that is stored, in place. The frames have been verified.
 func (t Topic) Admit(frames []byte) error {
 	for len(frames) > 0 {
 		var f protocol.Frame
@@ -42,13 +51,17 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 		return nil
 	}
 	addressee, numbered := prelude.RedrivenTo()
-	for generation, name := range t.Queues {
-		isAddressee := numbered && generation == addressee || prelude.Names(name)
+	for q := range t.Queues {
+		isAddressee := numbered && q.Generation == addressee || prelude.Names(q.Name)
 		if !isAddressee {
 			continue
 		}
+		if q.excludesAny(f) {
+			return &protocol.Error{Code: protocol.BadRequest, Hint: "correct the filter, or drop the letter",
+				Detail: fmt.Sprintf("the filter of queue %s of %s excludes a redriven job", q.Name, t.Name)}
+		}
 		if mark != protocol.MarkAllAndName {
-			f.SetTicket(flow.Recipient(generation).Ticket())
+			f.SetTicket(flow.Recipient(q.Generation).Ticket())
 		}
 		return nil
 	}
@@ -57,6 +70,20 @@ func (t Topic) admitFrame(f protocol.Frame) error {
 		missing = fmt.Sprintf("of generation %d", addressee)
 	}
 	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %s", t.Name, missing)}
+}
+
+// excludesAny reports whether a redriven frame has a job that the queue's filter keeps out. The frame would bypass the
+// filter, on which the queue's workers rely. The steps of its flows never had to match.
+func (q Queue) excludesAny(f protocol.Frame) bool {
+	if q.Filter == nil {
+		return false
+	}
+	for it := protocol.Records(f); it.Next(); {
+		if headers := it.Record.Headers; !flow.IsStep(headers) && !filters.Accepts(q.Filter, headers) {
+			return true
+		}
+	}
+	return false
 }
 
 // GroupTickets returns the distinct tickets of the verified frames that are redriven to groups.

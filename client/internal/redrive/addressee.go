@@ -62,7 +62,7 @@ func (r *redrive) addressee(ctx context.Context, m *producer.Message, letter *wi
 	if errors.Is(q.err, protocol.UnknownSubscription) {
 		return producer.Addressee{}, queueGone(m.Topic, name)
 	}
-	// A copy bypasses the filter, on which the queue's workers rely. The steps of its flows never had to match.
+	// The broker would refuse the copy together with the rest of its batch. The steps of flows never had to match.
 	if !q.accepts(m) && !r.returnsToFlow(letter) {
 		return producer.Addressee{}, &protocol.Error{Code: protocol.BadRequest, Hint: "correct the filter, or drop the letter",
 			Detail: fmt.Sprintf("the filter of queue %s of %s excludes this job", name, m.Topic)}

@@ -303,8 +303,10 @@ func (j *FlowJob) confirmedRun(t time.Duration) *FlowRun {
 // mayHaveSettled reports whether a handler can have ended the job by t.
 func (c flowCheck) mayHaveSettled(j *FlowJob, t time.Duration) bool {
 	lastAttempt := j.MaxAttempts
-	if slices.Contains(c.attemptLimits(j), 1) {
-		lastAttempt = 1
+	for _, limit := range c.attemptLimits(j) {
+		if limit != 0 {
+			lastAttempt = min(lastAttempt, limit)
+		}
 	}
 	return slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
 		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt >= lastAttempt)

@@ -113,8 +113,10 @@ func (c flowCheck) attemptLimits(j *FlowJob) []int {
 	if c.NoGaps {
 		limits = append(limits, 0)
 	}
-	if slices.Contains(c.MaxAttempts, 1) { // such a queue never repeats a job
-		limits = append(limits, 1)
+	for _, ofQueue := range c.MaxAttempts {
+		if ofQueue != 0 && ofQueue < j.MaxAttempts { // a job does not raise it, and none asks for more than the default
+			limits = append(limits, ofQueue)
+		}
 	}
 	return limits
 }

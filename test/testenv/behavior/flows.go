@@ -155,12 +155,18 @@ var flowCases = []testCase{
 		require.Empty(s, s.status(job, "acked", 1).Progress)
 	}},
 
-	{"a job's own attempts replace those of its queue", []Feature{Queues, Statuses, Flows}, func(s *scene) {
+	{"a job's own attempts lower the limit that its queue names, and do not raise it", []Feature{Queues, Statuses, Flows}, func(s *scene) {
 		s.queue("q", "max_attempts=2", "backoff_min=0")
 		s.work(Worker{Start: always(Step{Result: Fail})})
-		for own, want := range map[uint16]int{0: 2, 1: 1, 4: 4} {
+		for own, want := range map[uint16]int{0: 2, 1: 1, 4: 2} {
 			s.status(Lookup{Receipt: s.publish(Message{Value: "a", MaxAttempts: own}), Wait: time.Minute}, "dead", want)
 		}
+	}},
+
+	{"a job's own attempts raise the default limit", []Feature{Queues, Statuses, Flows}, func(s *scene) {
+		s.queue("q", "backoff_min=0")
+		s.work(Worker{Start: always(Step{Result: Fail})})
+		s.status(Lookup{Receipt: s.publish(Message{Value: "a", MaxAttempts: 7}), Wait: time.Minute}, "dead", 7)
 	}},
 
 	{"a job's own attempts leave no gap in an ordered queue without a limit", []Feature{Queues, Statuses, Flows}, func(s *scene) {

@@ -161,11 +161,17 @@ def _normalize(value: object) -> object:
         raise NotJSON(error) from error
 
 
+_DEFAULT_MAX_ATTEMPTS = 5  # the only limit of a queue that a job can raise
+
+
 def _is_last_attempt(backend: Backend, job: Job) -> bool:
-    if own_limit := job._number_header(ATTEMPTS_HEADER, MAX_ATTEMPTS):
-        return own_limit <= job.attempt
+    own_limit = job._number_header(ATTEMPTS_HEADER, MAX_ATTEMPTS)
+    if own_limit and own_limit <= job.attempt:
+        return True
     try:
         queue = get(backend._queues.client, topic_path(job.topic, "queues", QUEUE), {"partial": "true"})
     except MillraceError:
         return True  # a needless report of a failure does less harm than a missing one
-    return 0 < int(queue["settings"]["max_attempts"]) <= job.attempt
+    queue_limit = int(queue["settings"]["max_attempts"])
+    is_raised = bool(own_limit) and queue_limit == _DEFAULT_MAX_ATTEMPTS
+    return not is_raised and 0 < queue_limit <= job.attempt
