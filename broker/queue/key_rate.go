@@ -46,13 +46,16 @@ func intervalOf(perDay uint64) time.Duration {
 	return (24*time.Hour-1)/time.Duration(perDay) + 1
 }
 
-// newKeyRates returns a table in which no key waits, or nil if interval is 0. A burst is about half a second's worth of
-// deliveries, which leaves the other half of the promised second to the network.
+// newKeyRates returns a table in which no key waits, or nil if interval is 0.
+//
+// A burst is about three quarters of a second's worth of deliveries, which leaves the rest of the promised second to the
+// network. A smaller one would keep a key below its rate on a slow disk, because a worker asks for more jobs only once
+// its last lease has committed.
 func newKeyRates(interval time.Duration) *keyRates {
 	if interval == 0 {
 		return nil
 	}
-	lead := max(0, (time.Second-interval)/2)
+	lead := max(0, (time.Second-interval)*3/4)
 	return &keyRates{interval: int64(interval), lead: int64(lead), allPaidUntil: math.MinInt64}
 }
 

@@ -185,7 +185,7 @@ func TestPrefetchDoesNotTurnARateIntoABurst(t *testing.T) {
 			return nil
 		})
 		testenv.Sleep(10*time.Second + 100*time.Millisecond)
-		require.EqualValues(t, 1+3, started.Load())
+		require.EqualValues(t, 1+4, started.Load())
 	})
 }
 

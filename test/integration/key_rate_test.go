@@ -78,7 +78,7 @@ func TestPrefetchDoesNotTurnAKeyRateIntoABurst(t *testing.T) {
 			return nil
 		})
 		testenv.Sleep(10*time.Second + 100*time.Millisecond)
-		require.EqualValues(t, 1+3, started.Load())
+		require.EqualValues(t, 1+4, started.Load())
 	})
 }
 
@@ -179,9 +179,9 @@ func TestAStalledCommitCollectsOneSecondOfARate(t *testing.T) {
 		takeCount()
 		close(flushes)
 		testenv.Sleep(time.Millisecond)
-		require.InDelta(t, 10, takeCount(), 5, "the jobs that were leased during the stall, and at most one burst")
+		require.InDelta(t, 13, takeCount(), 4, "the ten jobs that were leased during the stall, and at most one burst")
 		testenv.Sleep(2 * time.Second)
-		require.InDelta(t, 20, takeCount(), 5, "the queue resumes")
+		require.InDelta(t, 20, takeCount(), 7, "the queue resumes")
 	})
 }
 

@@ -70,7 +70,7 @@ func TestARateHoldsUnderSkewAndStarvesNoPartition(t *testing.T) {
 		})
 		publishTo(t, c, 7, 7, 500)
 		testenv.Sleep(2 * time.Second)
-		require.InDelta(t, 12+48, started.Swap(0), 3, "one partition gets the burst and the whole rate")
+		require.InDelta(t, 18+48, started.Swap(0), 3, "one partition gets the burst and the whole rate")
 		publishTo(t, c, 0, manyPartitions-1, 50)
 		testenv.Sleep(3 * time.Second)
 		require.InDelta(t, 72, started.Load(), 3)

@@ -81,9 +81,10 @@ func (l *Limiter) EndWaits(now int64) {
 	}
 }
 
-// bucketCapacity is about half a second's worth of tokens, which leaves the other half of the promised second to the
-// network.
-func bucketCapacity(perSecond float64) float64 { return max(1, (1+perSecond)/2) }
+// bucketCapacity is about three quarters of a second's worth of tokens, which leaves the rest of the promised second to
+// the network. A smaller bucket would overflow on a slow disk, because a worker asks for more jobs only once its last
+// lease has committed.
+func bucketCapacity(perSecond float64) float64 { return max(1, (1+3*perSecond)/4) }
 
 // fill adds the tokens that have accrued.
 func (l *Limiter) fill(perSecond float64, now int64) {
