@@ -30,8 +30,8 @@ const (
 	HeaderFlowParent  = flow.HeaderParent      // the address of the job that returned a successor, a part or a callback
 )
 
-// WithMaxAttempts returns the message with its own limit on attempts, which replaces that of its queues, except one
-// with a single attempt, or an ordered one with unlimited attempts. 0 changes nothing.
+// WithMaxAttempts returns the message with its own limit on attempts. That lowers the limit of its queues, and raises
+// only the default of 5. An ordered queue without a limit ignores it. With 0, the message is unchanged.
 func (m Message) WithMaxAttempts(n uint16) Message {
 	if n > 0 {
 		m.SetHeader(HeaderMaxAttempts, strconv.AppendUint(nil, uint64(n), 10))

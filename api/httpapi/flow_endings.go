@@ -25,7 +25,7 @@ type stepOptions struct {
 	Delay       *duration `json:"delay,omitzero" doc:"Hold a successor for this long."`
 	At          *moment   `json:"at,omitzero" doc:"Hold a successor until this time."`
 	TTL         duration  `json:"ttl,omitzero" doc:"The queue delivers a successor or a part for this long after it is due."`
-	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the queue's max_attempts for this job."`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"This job's own limit on attempts. It raises only a queue's default limit."`
 }
 
 // flowMessage names the fields of a step besides key, value and headers.

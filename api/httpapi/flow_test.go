@@ -207,18 +207,18 @@ func TestProgressLastsForOneAttempt(t *testing.T) {
 
 func TestAJobsOwnAttemptsReplaceThoseOfItsQueue(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
-		a.createQueueOfNewTopic(`"max_attempts":2,"backoff_min":"0s"`)
+		a.createQueueOfNewTopic(`"backoff_min":"0s"`)
 		a.ok("POST /v1/topics/t/messages?max_attempts=1", "once")
 		a.ok("POST /v1/topics/t/publish", `{"text":"thrice","max_attempts":3}`)
-		a.ok("POST /v1/topics/t/batch", `{"value":"queue's"}`+"\n"+`{"value":"four","max_attempts":4}`)
+		a.ok("POST /v1/topics/t/batch", `{"value":"queue's"}`+"\n"+`{"value":"six","max_attempts":6}`)
 		a.ok("POST /v1/transactions", `{"messages":[{"topic":"t","value":"lost","max_attempts":1}]}`)
 		first := a.ok("POST" + q + "/receive?max=5&visibility=1s")
 		for i := range 4 {
 			a.endOne(first, i, "nack")
 		}
 		testenv.Sleep(2 * time.Second)
-		a.receiveAll(2+1+3, "nack")
-		for offset, attempts := range []string{"1", "3", "2", "4", "1"} {
+		a.receiveAll(2+4+5, "nack")
+		for offset, attempts := range []string{"1", "3", "5", "6", "1"} {
 			a.ok(fmt.Sprint("GET", q, "/job?offset=", offset)).has("state", "dead").has("attempts", attempts)
 		}
 	})

@@ -44,7 +44,7 @@ type publishInput struct {
 	At          *moment   `query:"at" doc:"Hold the message until this time."`
 	Priority    string    `query:"priority" enum:"critical,high,normal,low,background"`
 	TTL         duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
-	MaxAttempts *uint16   `query:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
+	MaxAttempts *uint16   `query:"max_attempts" doc:"This message's own limit on attempts. It raises only a queue's default limit."`
 	Headers     []string  `query:"header" long:"yes" doc:"name:value; may be repeated. The value is everything after the first colon, including spaces."`
 	HeaderLines []string  `query:"header_line" long:"yes" doc:"A header as a person types it, read as by produce -H: name: value or name=value. May be repeated. These follow the headers of the parameter header."`
 	Durability  string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
@@ -348,7 +348,7 @@ type encodedInput struct {
 	Priority    string            `json:"priority" enum:"critical,high,normal,low,background"`
 	TTL         duration          `json:"ttl"`
 	Headers     map[string]string `json:"headers"`
-	MaxAttempts *uint16           `json:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
+	MaxAttempts *uint16           `json:"max_attempts" doc:"This message's own limit on attempts. It raises only a queue's default limit."`
 }
 
 // encodedValue is the value of /publish, where people tend to put plain text.

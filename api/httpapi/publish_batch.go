@@ -39,7 +39,7 @@ type lineOptions struct {
 	Delay       *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
 	At          *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
 	TTL         duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
-	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the max_attempts of queues for this message."`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"This message's own limit on attempts. It raises only a queue's default limit."`
 }
 
 // batchMessage names the fields of a line besides key, value and headers.

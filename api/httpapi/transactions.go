@@ -25,7 +25,7 @@ type transactionMessage struct {
 	At          *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
 	TTL         duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
 	Priority    string    `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
-	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the max_attempts of queues for this message."`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"This message's own limit on attempts. It raises only a queue's default limit."`
 }
 
 // atomicMessages are the messages of a transaction, not yet decoded.

@@ -127,6 +127,8 @@ var outdatedTests = []string{
 	// The jobs that a new filter excludes become dead letters.
 	"test_a_new_filter_applies_to_the_backlog",
 	"a new filter is applied to the backlog, and a handler sees the header that it has read",
+	// A job cannot raise a limit on attempts that its queue names.
+	"test_attempts_of_a_task",
 }
 
 // skipOutdatedTests disables those tests in the checked-out clients.

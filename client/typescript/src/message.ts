@@ -27,7 +27,7 @@ export interface MessageOptions extends Content {
   ttlMs?: number;
   /** Overrides the worker's `timeoutMs` for this job. */
   jobTimeoutMs?: number;
-  /** Replaces the queue's max_attempts for this job. */
+  /** This job's own limit on attempts. It raises only a queue's default limit. */
   maxAttempts?: number;
 }
 

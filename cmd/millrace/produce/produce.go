@@ -57,8 +57,7 @@ var Command = cli.Command{
 		"--priority and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
 		"groups see every message in log order.\n" +
 		"# Attempts\n" +
-		"--max-attempts replaces the max_attempts of every queue for these messages, whether it is lower or higher, but a queue with " +
-		"max_attempts=1 never repeats a job. It " +
+		"--max-attempts lowers the max_attempts of every queue for these messages. It raises only the default of 5. It " +
 		"sets the header x-max-attempts.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
