@@ -40,9 +40,6 @@ func (w *everyday) setFlushTime(flush time.Duration) {
 }
 
 func (w *everyday) restartNode(ctx context.Context, rng *rand.Rand) error {
-	if w.runsJobUnderLatest() && w.avoids(restartBesideLatest) {
-		return nil
-	}
 	c, began := w.cluster, w.Now()
 	w.setFlushTime(0)
 	n := workload.OneOf(rng, c.running()...)
@@ -91,7 +88,7 @@ func (w *everyday) beAbsent(ctx context.Context, _ *rand.Rand) error {
 		w.Note(w.shop.Name, "finds %d bytes in %s, for %d unfinished jobs; held by %+v", left.Bytes, t.name, left.Unfinished, info.Holds)
 		w.judge(func(h *model.Everyday) model.Verdict { return h.CheckLeftover(left) })
 	}
-	return w.dropOldVersions(ctx)
+	return nil
 }
 
 // skipDays lets twice the retention pass. That ends all leases.

@@ -60,10 +60,7 @@ func (w *everyday) addService(topic, name string) {
 	case "key_rate":
 		s.KeyRate = 5
 	}
-	s.MaxAttempts = workload.Pick(w.Choices, choice+".max_attempts", 25, 0, 1)
-	if s.MaxAttempts > 0 && !w.avoids(higherLimits) {
-		s.MaxAttempts++
-	}
+	s.MaxAttempts = workload.Pick(w.Choices, choice+".max_attempts", 25, 0, 1, 2)
 	if w.On(choice+".revision", 50) {
 		s.revision = 1
 	}

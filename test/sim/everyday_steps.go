@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
@@ -291,9 +293,6 @@ func (w *everyday) purge(ctx context.Context, s *service, _ *rand.Rand) error {
 }
 
 func (w *everyday) removeQueue(ctx context.Context, s *service, _ *rand.Rand) error {
-	if len(s.Cancellations) > 0 && w.avoids(removalAfterCancel) {
-		return nil
-	}
 	w.stopWorker(s)
 	call, err := w.Call(func() error { return w.shop.DeleteSubscription(ctx, s.Topic, s.Name) })
 	w.Note(w.shop.Name, "removes %v, error %v", s, err)
@@ -329,9 +328,38 @@ func (w *everyday) repairAndRedrive(ctx context.Context, s *service, _ *rand.Ran
 }
 
 func (w *everyday) redrive(ctx context.Context, s *service) (redriven uint64, err error) {
+	if err := w.dropRefusedLetters(ctx, s); err != nil {
+		return 0, err
+	}
 	stats, err := w.queue(s).Redrive(ctx, client.RedriveOptions{})
 	w.Note(w.shop.Name, "redrives the letters of %v: %+v, error %v", s, stats, err)
 	return stats.Redriven, err
+}
+
+// dropRefusedLetters drops the letters that an earlier redrive has returned because they may be outdated, as their reason
+// advises.
+func (w *everyday) dropRefusedLetters(ctx context.Context, s *service) error {
+	if !s.Latest {
+		return nil
+	}
+	isOwn := client.FailedBy(s.Name)
+	isRefused := func(letter *client.Record) bool {
+		reason, _ := letter.Headers.Get(jobwire.HeaderDeadError)
+		return isOwn(letter) && string(reason) == queue.ReasonMayBeOutdated
+	}
+	var dropped uint64
+	call, err := w.Call(func() (err error) {
+		dropped, err = w.shop.DropDeadLetters(ctx, s.Topic+protocol.DeadLetterSuffix, isRefused, 0)
+		return err
+	})
+	w.Note(w.shop.Name, "drops %d letters of %v, error %v", dropped, s, err)
+	if dropped > 0 {
+		w.record(func() { s.Removals = append(s.Removals, call) })
+	}
+	if errors.Is(err, protocol.UnknownTopic) { // the first letter creates that topic
+		return nil
+	}
+	return err
 }
 
 func (w *everyday) leaveGroupIdle(_ context.Context, g *everydayGroup, _ *rand.Rand) error {

@@ -19,7 +19,7 @@ func (h *Everyday) checkRepeats(v *Verdict, q *EverydayQueue) {
 // checkCancellations states two rules:
 //
 //   - once/cancelled: a cancelled job never starts.
-//   - own/cancel: a job can be cancelled in its queue, whoever else reads the topic.
+//   - own/cancel: a job can be cancelled in its queue, even if other queues or groups read the topic.
 func (q *EverydayQueue) checkCancellations(v *Verdict) {
 	for _, c := range q.Cancellations {
 		v.Require(c.Objection == "", "own/cancel", "%v cannot cancel %v: %s", q, c.Job, c.Objection)
