@@ -144,7 +144,7 @@ func (p *Core) listQueues() []*queueHandle {
 	return list
 }
 
-// readClock sets state.now, the time that everything under this lock uses. If somebody has set the system clock since
+// readClock sets state.now, the time that everything under this lock uses. If the system clock has been set since
 // the last call, it moves the deadlines by the same amount, so that leases keep their durations.
 func (st *state) readClock() {
 	now, offset := st.part.rt.Clock.Read()

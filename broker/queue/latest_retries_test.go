@@ -82,3 +82,22 @@ func TestARunningMessageStaysOutdatedAfterAChangeOfTheRules(t *testing.T) {
 	require.Empty(t, q.take(9))
 	require.Equal(t, Withdrawals{Superseded: 1}, q.Withdrawals())
 }
+
+func TestACallDiscardsALimitedNumberOfOutdatedRetries(t *testing.T) {
+	const keys = RecordItems + 100
+	for steps, want := range map[int]uint64{3: 3, MaxAside: RecordItems} {
+		q := newKeyed(t, func(c *Config) { c.Latest, c.MaxInFlight, c.ConsumerInFlight = true, 2*keys, 2*keys })
+		for range 2 {
+			for key := range uint64(keys) {
+				q.publish(1 + key)
+				require.Len(t, q.take(1), 1)
+			}
+		}
+		for offset := range uint64(keys) {
+			q.fail(offset, time.Second)
+		}
+		q.steps = steps
+		require.False(t, q.Supersede(q.request(0), q.now, new(protocol.SettleRecord)), "another call must continue")
+		require.Equal(t, want, q.Withdrawals().Superseded)
+	}
+}

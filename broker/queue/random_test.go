@@ -634,6 +634,7 @@ func (r *modelCheck) restart(replay bool) {
 		r.fatalf("restarted (replay: %v) it is another machine", replay)
 	}
 	r.dyingAtRestart = nil
+	q.FreeKeptKeys()
 	q.Holding(func(offset uint64) {
 		if r.m.at(offset).dying {
 			r.dyingAtRestart = append(r.dyingAtRestart, offset)

@@ -148,6 +148,33 @@ func TestTheDisconnectionOfAnotherWorkerFreesNoKeptKey(t *testing.T) {
 	require.Equal(t, []uint64{2, 3}, q.take(9))
 }
 
+func TestADisconnectionFreesItsKeysBeforeThoseOfEarlierLeases(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.publish(7, 8, 7, 8)
+	for consumer := range uint64(2) {
+		r := q.request(1)
+		r.Consumer = 1 + consumer
+		q.Lease(r, Filter{}, int64(consumer), new(protocol.LeaseRecord), new(protocol.SettleRecord))
+	}
+	q.CancelRange(0, 2, jobwire.ReasonCancelled, q.now, new(protocol.SettleRecord))
+	q.Disconnect(2, q.now, 5, 5)
+	q.tickTo(5)
+	require.Equal(t, []uint64{3}, q.take(9))
+}
+
+func TestARevokedJobKeepsItsKeyAcrossARewind(t *testing.T) {
+	var p Priorities
+	q := newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.Queue = p.New(1, 0, q.c)
+	q.publish(7, 7)
+	require.Equal(t, []uint64{0}, q.take(9))
+	q.Cancel(0, jobwire.ReasonCancelled, q.now, new(protocol.SettleRecord))
+	q.Queue = p.Rewind(q.Queue, 1, 2, q.c)
+	q.Extend(2)
+	q.tickTo(q.c.Visibility)
+	require.Equal(t, []uint64{1}, q.take(9))
+}
+
 func TestATickEndsALimitedNumberOfRevokedLeases(t *testing.T) {
 	q := newKeyed(t, func(c *Config) { c.Ordered = true })
 	q.publish(7, 8)

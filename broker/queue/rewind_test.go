@@ -59,3 +59,16 @@ func TestRewindsKeepTheOtherMessagesTheCountsAndTheHistory(t *testing.T) {
 		}
 	}
 }
+
+func TestWithdrawingARewindSkipsOnlyTheJobsThatHadFinished(t *testing.T) {
+	var p Priorities
+	q := newKeyed(t, func(*Config) {})
+	q.Queue = p.New(1, 0, q.c)
+	q.publish(0, 0, 0)
+	q.finish(q.take(2))
+	q.Queue = p.Rewind(q.Queue, 0, 3, q.c)
+	q.Extend(3)
+	q.SkipRepeats(0, 3)
+	require.Equal(t, Withdrawals{Skipped: 2}, q.Withdrawals())
+	require.Equal(t, []uint64{2}, q.take(9))
+}

@@ -140,8 +140,11 @@ func (q *Queue) leaseFor(consumer uint64, it *protocol.SettleItem) (*hold, error
 
 // settleError returns an error that names the item's lease and messages.
 func settleError(code protocol.Code, it *protocol.SettleItem, why string) error {
-	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s from %d of lease %d-%d: %s",
-		it.Verb, display.Count(it.Records, "message"), it.Base, it.Lease>>48, it.Lease&(1<<48-1), why)}
+	subject := fmt.Sprintf("lease %d-%d", it.Lease>>48, it.Lease&(1<<48-1))
+	if it.Records > 0 { // an extension need not name any
+		subject = fmt.Sprintf("%s from %d of %s", display.Count(it.Records, "message"), it.Base, subject)
+	}
+	return &protocol.Error{Code: code, Detail: fmt.Sprintf("%s of %s: %s", it.Verb, subject, why)}
 }
 
 // markFailed sets s to the outcome of a failed attempt. If the message has reached limit (0 = none), it is dead or

@@ -45,3 +45,14 @@ func TestCancelledAndReplacedMessagesAreCountedOnTheirOwn(t *testing.T) {
 	_, err = new(Priorities).Restore(fixture, wide())
 	require.ErrorIs(t, err, ErrSnapshot, "more were withdrawn than expired")
 }
+
+func TestPurgeDyingEndsOnlyADyingMessage(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.DeadLetters = true })
+	q.publish(0, 0)
+	q.end(protocol.SettleDead, q.take(1)[0])
+	var rec protocol.SettleRecord
+	q.PurgeDying(0, &rec)
+	q.PurgeDying(1, &rec)
+	require.Equal(t, []protocol.Settled{{Verb: protocol.SettledDead, Records: 1, Attempts: 1, Reason: ReasonPurged}}, rec.Items)
+	require.Equal(t, protocol.QueueCounts{Accepted: 2, Ready: 1, Dead: 1}, q.Counts())
+}

@@ -359,7 +359,7 @@ func cancelledAndDead(u *user) {
 }
 
 var letterAdvice = []adviceCase{
-	{"a redrive skips %s of cancelled flows", func(u *user) {
+	{"a redrive skips %s; to remove", func(u *user) {
 		cancelledAndDead(u)
 		u.try("dlq ls t --queue q")
 		require.Contains(u, u.confirms("dlq drop"), "dropped 1 dead letter")
@@ -367,7 +367,7 @@ var letterAdvice = []adviceCase{
 		u.receives("t", "q", "keep")
 		require.Contains(u, u.run("dlq ls t --queue other"), "(cancelled)")
 	}},
-	{"; skipped %s of cancelled flows", func(u *user) {
+	{"; skipped %s; to remove", func(u *user) {
 		cancelledAndDead(u)
 		u.try("dlq redrive t --dry-run")
 		require.Contains(u, u.confirms("dlq drop"), "dropped 2 dead letters")

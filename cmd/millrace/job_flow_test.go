@@ -84,7 +84,7 @@ func TestDeadLetterCommandsNameCancelledFlows(t *testing.T) {
 		require.NotContains(t, run("dlq ls albums"), "cancelled")
 		run("jobs cancel q orders/0@0 --yes")
 		require.Contains(t, run("dlq ls albums"), "(cancelled) rejected")
-		require.Contains(t, run("dlq redrive albums --yes"), "put back 0 dead letters of albums, 1 left; skipped 1 step of cancelled flows")
+		require.Contains(t, run("dlq redrive albums --yes"), "put back 0 dead letters of albums, 1 left; skipped 1 cancelled job")
 		require.Contains(t, run("dlq redrive albums --dry-run -o json"), `"cancelled":1`)
 		run("topics create archive")
 		require.Contains(t, run("dlq redrive albums --into archive --yes"), "put back 1 dead letter")
@@ -161,7 +161,7 @@ func TestProduceGivesAJobItsOwnAttempts(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "t", "lower", "--max-attempts", "1")
 		must(t, b, `{"value":"higher","headers":[{"name":"x-max-attempts","value":"9"}]}`, "produce", "t", "--input", "json", "--max-attempts", "3")
-		must(t, b, "", "queues", "create", "t", "q", "max_attempts=2", "backoff_min=0")
+		must(t, b, "", "queues", "create", "t", "q", "max_attempts=4", "backoff_min=0")
 		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", "exit 1", "-n", "2")
 		for offset, attempts := range []int{1, 3} {
 			require.Contains(t, worked.stderr, fmt.Sprintf("t/0@%d attempt %d/%[2]d exit 1 → dead", offset, attempts))

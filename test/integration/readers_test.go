@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/diagnosis/health"
+	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -266,5 +267,39 @@ func TestDeletingAGroupNeedsTheRightToReadItsTopics(t *testing.T) {
 		partitions, err := reader.DeleteGroup(s.Context(), "mine")
 		require.NoError(s, err)
 		require.Equal(s, 2, partitions)
+	})
+}
+
+func TestAWithheldCallbackIsFollowedAfterAPruning(t *testing.T) {
+	withReader(t, clustertest.Options{Nodes: 1}, []client.TopicOption{client.TopicRetentionBytes(readersLimit)}, func(s *site, _ *client.Client) {
+		s.publishPadded(20, 0)
+		q := s.queueOf(s.cl, "q", client.BeginAt(protocol.End))
+		first := s.send(step("first")).Job()
+		s.settleEach(q, 1, func(d *client.Delivery) error {
+			return d.Batch(s.Context(), []client.Message{step("part")}, step("callback").AllowingFailedParts())
+		})
+		s.settleEach(q, 2, func(d *client.Delivery) error { return dying(s.Context(), d) })
+		testenv.Sleep(5 * time.Second)
+		// The copy of the callback is withheld until that of the part has run.
+		stats, err := q.Redrive(s.Context(), client.RedriveOptions{})
+		require.NoError(s, err)
+		require.EqualValues(s, 2, stats.Redriven)
+
+		// The pruning removes the record that links a job of another queue to its step.
+		other := s.queueOf(s.cl, "other")
+		s.settleEach(other, 1, func(d *client.Delivery) error { return d.Then(s.Context(), step("next")) })
+		s.returnResults(other, 21, 30_000)
+		testenv.Sleep(30 * time.Second)
+		topic, err := s.Nodes[0].Broker.Topic("t")
+		require.NoError(s, err)
+		log := topic.Partitions()[0].Log()
+		callback := log.Written().Offset - 2
+		require.True(s, log.RemovedFrom(logread.IndexOfOffset(log, callback)).Links)
+
+		for _, job := range []client.Job{first, client.JobAt(0, callback)} {
+			status, err := q.Status(s.Context(), job.Follow())
+			require.NoError(s, err)
+			require.Equal(s, protocol.StateWaiting, status.State)
+		}
 	})
 }

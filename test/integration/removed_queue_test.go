@@ -80,6 +80,9 @@ func TestAQueueThatWasRemovedAsIdleRepeatsNoFinishedJob(t *testing.T) {
 		removeAsIdle := func() {
 			s.queueOf(s.cl, "q", client.DisconnectTimeout(time.Second))
 			testenv.Sleep(time.Minute)
+			for _, n := range s.Nodes {
+				n.Broker.Tend(s.Context())
+			}
 			_, err := s.cl.DescribeSubscription(s.Context(), "t", "q")
 			require.ErrorIs(s, err, protocol.UnknownSubscription)
 			interrupt()

@@ -110,7 +110,7 @@ func (c *State) list(m *cronwire.List, now int64) (cronwire.ListReply, error) {
 	return cronwire.ListReply{Items: []cronwire.Info{info}}, err
 }
 
-// step fires the schedules that are due, and reports whether more are. offset changes when somebody sets the system
+// step fires the schedules that are due, and reports whether more are. offset changes when an operator or NTP sets the system
 // clock. The times at which refused schedules were to be tried again are then wrong, so those are tried now.
 func (c *State) step(now, offset int64) (more bool, err error) {
 	if c.offset != offset {

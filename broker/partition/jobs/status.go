@@ -311,7 +311,7 @@ func (j *jobSearch) readQueue(q Queue) (complete bool) {
 }
 
 // setExpiry tells a client that waits for an unfinished job when to ask again, because nothing announces an expiry
-// until somebody looks at the job. left is the time until the job's own expiry, which the queue's ttl may
+// until a request reads the job. left is the time until the job's own expiry, which the queue's ttl may
 // shorten. A leased job outlasts its expiry, and is then checked every second.
 func (j *jobSearch) setExpiry(left, ttl time.Duration, now int64) {
 	if ttl > 0 {

@@ -104,7 +104,7 @@ func (c *Scheduler) first() int64 {
 	return c.armed[0].at
 }
 
-// readClock returns the time. If somebody has set the system clock since the last call, the due times in the heap may
+// readClock returns the time. If the system clock has been set since the last call, the due times in the heap may
 // be wrong, and only a partition's own step can correct them. So all timers are then made due at once. mu is held.
 func (c *Scheduler) readClock(clock *env.WallClock) int64 {
 	now, offset := clock.Read()

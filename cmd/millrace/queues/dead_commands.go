@@ -35,7 +35,7 @@ func registerDead(fs *flag.FlagSet) *deadFlags {
 	fs.StringVar(&d.contains, "contains", "", "select letters with `TEXT` in their error, key, value or a header's value, in any case")
 	fs.StringVar(&d.pattern, "pattern", "", "select the letters of a `PATTERN` that --group-by pattern -o json prints")
 	fs.StringVar(&d.address, "address", "", "select one letter by its `ADDRESS`, or the letters of the message with that address")
-	fs.BoolVar(&d.cancelled, "cancelled", false, "select the letters of cancelled flows")
+	fs.BoolVar(&d.cancelled, "cancelled", false, "select the letters of cancelled jobs and flows")
 	return &d
 }
 

@@ -70,7 +70,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		noteQueuesWithLetters(ctx, c, s)
 	}
 	if cancelled > 0 {
-		c.Notice("a redrive skips %s of cancelled flows; to remove only those: millrace dlq drop %s", cli.Plural(cancelled, "step"), f.cancelledSelection(c.Args[0]))
+		c.Notice("a redrive skips %s; to remove only those: millrace dlq drop %s", cli.Plural(cancelled, "cancelled job"), f.cancelledSelection(c.Args[0]))
 	}
 	return err
 }

@@ -154,7 +154,7 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 		text += fmt.Sprintf(", %d left", left)
 	}
 	if r.Cancelled > 0 {
-		text += fmt.Sprintf("; skipped %s of cancelled flows; to remove only those: millrace dlq drop %s", cli.Plural(int(r.Cancelled), "step"), m.Filter.cancelledSelection(r.Topic))
+		text += fmt.Sprintf("; skipped %s; to remove only those: millrace dlq drop %s", cli.Plural(int(r.Cancelled), "cancelled job"), m.Filter.cancelledSelection(r.Topic))
 	}
 	return text
 }

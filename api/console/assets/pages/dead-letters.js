@@ -36,12 +36,12 @@ export async function moveLetters(view, topic, verb, filter) {
     body: stack([
       note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
       scopeOf(filter),
-      cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
+      cancelled > 0 && note(`${plural(cancelled, 'cancelled job')} will be skipped.`, 'warn'),
       refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]]),
     submit: () => send('POST', target, { ...filter, all: true, until: newest, limit: selected }),
   });
   if (!result) return;
-  const skipped = result.cancelled ? `Skipped ${plural(result.cancelled, 'step')} of cancelled flows. ` : '';
+  const skipped = result.cancelled ? `Skipped ${plural(result.cancelled, 'cancelled job')}. ` : '';
   notify(`${past} ${plural(result.moved, 'dead letter')}. ${skipped}${result.error ?? ''}`, result.error ? 'bad' : 'good');
   view.refresh();
 }

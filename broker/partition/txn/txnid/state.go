@@ -33,7 +33,7 @@ func (s *State) Next() int64 {
 	return s.ids.Next()
 }
 
-// Shift moves the deadlines of open transactions by that many ns after somebody has set the system clock, so that their
+// Shift moves the deadlines of open transactions by that many ns after the system clock was set, so that their
 // timeouts keep their lengths.
 func (s *State) Shift(by int64) {
 	if s.ids != nil {
