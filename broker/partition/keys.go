@@ -97,7 +97,7 @@ func (q *queueState) messageReads() queue.LeaseRequest {
 	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
 	q.limitKeys()
 	q.noteSuspension()
-	r := queue.LeaseRequest{Fresh: q.expiryLookup(), CheckRedrives: true, ReadError: &st.readError, Steps: &st.steps}
+	r := queue.LeaseRequest{Expiry: q.expiryLookup(), CheckRedrives: true, ReadError: &st.readError, Steps: &st.steps}
 	usesKeys, latest := q.machine.UsesKeys(), q.spec.Settings.Get(protocol.SettingLatest) != 0
 	if usesKeys {
 		r.Key = q.keyLookup()

@@ -115,17 +115,14 @@ func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (
 		credit, l.met = 0, met
 	}
 
-	q.withdrawLeftOut()
-	// The steps that their flows no longer want must end before they can be picked.
-	q.flows.CancelLateMembers()
-	q.flows.WithdrawCallbacks()
-	q.flows.RejectBarredCallbacks()
+	q.removeUnwantedJobs()
 	leased := l.pick(credit, filter)
-	if credit > 0 {
+	if credit > 0 { // the partition has had its chance at the slots of max_in_flight that all partitions share
 		q.limiter.Slots.EndTurn()
 	} else if q.limiter.Slots.HoldsBack(q.leased(), q.state.now) {
 		l.met |= queue.MetMaxInFlight
 	}
+	// Picking may have met work that takes too long for the lock, which the background loop continues.
 	q.requestRedriveSearch()
 	q.requestKeyReading()
 
@@ -137,6 +134,15 @@ func (l *leasing) grant(credit int, filter queue.Filter, dst []protocol.Grant) (
 		return dst, 0, q.state.readRefusal()
 	}
 	return append(dst, leased...), wait, nil
+}
+
+// removeUnwantedJobs takes out the jobs that a rewind or a flow no longer wants. They can enter the queue at any
+// time, so this precedes every lease.
+func (q *queueState) removeUnwantedJobs() {
+	q.withdrawLeftOut()
+	q.flows.CancelLateMembers()
+	q.flows.WithdrawCallbacks()
+	q.flows.RejectBarredCallbacks()
 }
 
 // limitByRate lowers credit to what the queue's rate allows.

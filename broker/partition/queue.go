@@ -182,7 +182,7 @@ func (q *queueState) vanish(base, end uint64, now int64) {
 	q.state.decideRange(base, end, func(from uint64) uint64 { return q.machine.Vanish(from, end, now, &q.state.record) })
 }
 
-// expiryLookup returns queue.LeaseRequest.Fresh, with which the state machine finds out that a message has expired or
+// expiryLookup returns queue.LeaseRequest.Expiry, with which the state machine finds out that a message has expired or
 // was compacted away before it leases it. That may read the log, so the result is nil if neither can have happened.
 func (q *queueState) expiryLookup() func(uint64) (uint64, int64) {
 	st := q.state

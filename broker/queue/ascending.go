@@ -31,17 +31,17 @@ func (g *leaseCall) canLease(q *Queue) bool {
 	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds && !g.readFailed()
 }
 
-// readFailed reports whether the answer of Fresh or Key must not be used.
+// readFailed reports whether the answer of Expiry or Key must not be used.
 func (g *leaseCall) readFailed() bool { return g.ReadError != nil && *g.ReadError != nil }
 
 // expireStale keeps a message whose time to live has ended from being leased. It shortens the ready range p to the
 // messages that share one expiry time, and expires them if that time has passed. Messages that compaction has removed
 // (Vanished) have no content left for a dead letter. skip is true if p has expired or could not be read.
 func (q *Queue) expireStale(g *leaseCall, p *piece) (skip bool) {
-	if g.Fresh == nil {
+	if g.Expiry == nil {
 		return false
 	}
-	stop, expireAt := g.Fresh(p.base)
+	stop, expireAt := g.Expiry(p.base)
 	if g.readFailed() {
 		return true
 	}

@@ -199,7 +199,7 @@ func TestOneCallExpiresAndEndsQuietPeriodsInSteps(t *testing.T) {
 	q := newKeyed(t, func(*Config) {})
 	q.publishEach(100)
 	steps := 10
-	r := LeaseRequest{Consumer: 1, Credit: 1, Steps: &steps, Fresh: func(offset uint64) (uint64, int64) { return offset + 1, 1 }}
+	r := LeaseRequest{Consumer: 1, Credit: 1, Steps: &steps, Expiry: func(offset uint64) (uint64, int64) { return offset + 1, 1 }}
 	require.Equal(t, MetScanLimit, q.Lease(r, Filter{}, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
 	require.EqualValues(t, 10, q.Counts().Expired)
 

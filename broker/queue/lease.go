@@ -17,7 +17,7 @@ const RecordItems = 500
 // Vanished is the expireAt of messages that were compacted away.
 const Vanished = math.MinInt64
 
-// LeaseRequest describes what a consumer can accept.
+// LeaseRequest describes what a consumer can accept, and how the queue learns about the messages that it could get.
 type LeaseRequest struct {
 	Consumer uint64 // not 0
 	Holder   string // the consumer's display name
@@ -27,39 +27,48 @@ type LeaseRequest struct {
 	// MinVisibility makes the leases last that long, even if Config.Visibility is shorter.
 	MinVisibility time.Duration
 
-	// Fresh returns the expiry of the message at offset, in ns since 1970, 0 for none, or Vanished. The same applies to
+	// A queue knows only the offsets of its messages, and does no I/O. So it asks the owner, who can read the log, for
+	// whatever else its rules depend on. A queue with default settings needs none of these functions.
+
+	// Expiry returns when the message at offset expires, in ns since 1970, 0 for never, or Vanished. The same applies to
 	// the following messages up to end. It is called only for ranges that are about to be leased; nil = nothing expires.
-	Fresh func(offset uint64) (end uint64, expireAt int64)
+	Expiry func(offset uint64) (end uint64, expireAt int64)
 	// Key returns the hash of a message's key. It is called only if UsesKeys; nil = no message has a key.
 	Key func(offset uint64) (hash uint64, keyed bool)
+
+	// With Config.Latest, the next four decide whether one message of a key replaces another.
+
 	// Arrival returns when a message was appended, in ns since 1970, and the log index at which it was published,
 	// which for a delayed message is its ticket. The index of a redriven message is 0: it replaces no other.
-	// It is called only with Config.Latest, right after Key; nil = now, and in the order of the offsets.
+	// It is called right after Key; nil = now, and in the order of the offsets.
 	Arrival func(offset uint64) (at int64, published uint64)
 	// AsNew reports whether the message at the offset later is at least as new as the one at earlier. It is called
 	// only if Arrival has given one of them the bit InheritedAge; nil = that bit is part of the index.
 	AsNew func(later, earlier uint64) bool
 	// JobType returns the hash of a message's type, or 0 if it has none. A message replaces only those of its type.
-	// It is called only with Config.Latest; nil = no message has a type.
+	// nil = no message has a type.
 	JobType func(offset uint64) uint64
-	// Exempt returns the end of a range of messages from offset on that neither replace others nor are replaced. It is
-	// offset for any other message. It is called only with Config.Latest; nil = none is exempt.
+	// Exempt returns the end of a range of messages from offset on that neither replace others nor are replaced, as the
+	// parts of an open batch. It is offset for any other message. nil = none is exempt.
 	Exempt func(offset uint64) (end uint64)
 	// CheckRedrives, with Config.Latest, keeps a redriven message and its key waiting until the owner calls CheckedRedrive.
 	CheckRedrives bool
-	// ReadError, if it is not nil, is set by Fresh and Key when they cannot read a message. The call then stops before
+
+	// ReadError, if it is not nil, is set by Expiry and Key when they cannot read a message. The call then stops before
 	// that message, because it cannot tell which rules apply to it.
 	ReadError *error
 	// Steps is the work that the call may still do besides leasing; nil = MaxAside. The call subtracts 1 for each key that
 	// it reads and each range that it discards, and stops with MetScanLimit at 0. Key may subtract more for a long read.
 	Steps *int
 
-	// Ascending leases in offset order from From on, whatever the lanes. It is ignored if UsesKeys.
+	// Ascending leases in offset order from From on, whatever the lanes, as a redrive does to reach the letters that it
+	// has selected. It is ignored if UsesKeys.
 	Ascending bool
 	From      uint64
 
-	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. They
-	// overtake other lanes and the waiting messages of their keys, but the limits of each key hold. It may be nil.
+	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. The
+	// owner prefers the parts of open batches while it has too many of those. They overtake other lanes and the waiting
+	// messages of their keys, but the limits of each key apply. It may be nil.
 	Preferred func() (base, end uint64)
 	// PreferredAt, which Preferred requires, reports whether the message at offset is among those. The same applies to
 	// the following messages up to end. Behind many preferred messages that must wait, the others are leased by offset.
@@ -77,8 +86,8 @@ type leaseCall struct {
 	consumer *consumer
 	rec      *protocol.LeaseRecord
 	settled  *protocol.SettleRecord
-	latest   [protocol.Lanes]*hold // the lane's last lease of this call, which may still grow
-	entry    [protocol.Lanes]int   // index of that lease in rec.Grants
+	lastLease [protocol.Lanes]*hold // the lane's last lease of this call, which may still grow
+	lastGrant [protocol.Lanes]int   // index of that lease in rec.Grants
 	blocked  [protocol.Lanes]bool  // the lane has nothing more for this call
 	filter   Filter
 	steps    int                        // steps taken so far; see LeaseRequest.Steps
@@ -117,79 +126,111 @@ func (g *leaseCall) stepOrStop() {
 	}
 }
 
-// Lease leases ready messages, from the lanes by their shares and within a lane by offset. It overwrites rec with
-// the grants; without grants there is nothing to log. Messages found to be expired are appended to settled, which
-// must be logged before rec.
-// It leases only what f allows; an ascending request ignores f.Skip. The result says which limits or special messages
-// the call has met, so that the caller knows whether to ask again.
+// Lease leases ready messages to a consumer, as far as f allows. The result says which limits or special messages the call
+// has met, so that the caller knows whether to ask again.
+//
+// It overwrites rec with the grants; without grants there is nothing to log. On its way it may find messages that have
+// expired or were replaced. Those are appended to settled, which must be logged before rec.
 //
 // Bounds: Credit; Config.ConsumerInFlight minus what the consumer holds; Config.MaxInFlight minus all leased
 // messages; protocol.MaxGrants grants, each of one range, lane and attempt and at most MaxLease messages;
-// RecordItems; MaxHolds; LeaseRequest.Steps.
+// RecordItems; MaxLeasedRanges; LeaseRequest.Steps.
 func (q *Queue) Lease(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
-	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))), Grants: rec.Grants[:0]}
+	q.resetLeaseRecord(rec, &r, now)
 	settled.Generation = q.generation
-	// n is the most that may be leased, under the credit and the limits on messages in flight.
-	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
-	q.dropFinishedSearch()
-	if q.tracker != nil {
-		q.updateKeyRules()
-		// keyRanges caches the keys of preferred messages, and there are none now.
-		if r.Preferred == nil && q.search() == nil {
-			q.tracker.keyRanges = nil
-		}
-	}
+	q.dropStaleKeyState(r.Preferred != nil)
 	if r.Credit <= 0 || q.ready == 0 {
 		return 0
 	}
 	if met := q.limitsReached(r.Consumer); met != 0 {
 		return met
 	}
-	g := leaseCall{LeaseRequest: r, now: now, left: n, consumer: q.ensureConsumer(r.Consumer), rec: rec, settled: settled, blocked: f.Skip, filter: f}
-	g.fullSize = int(min(uint64(n), q.ready))
-	defer q.dropIfIdle(g.consumer)
-	// Choose the strategy. Preferred messages go first, and another call must continue if their search is unfinished.
-	switch {
-	case r.Ascending && q.tracker == nil:
-		q.grantAscending(&g)
-	// grantPreferred does the leasing; the later cases lease the other messages.
-	case r.Preferred != nil && !q.grantPreferred(&g):
-		g.met |= MetScanLimit
-	case q.tracker != nil && r.Key != nil:
-		q.grantByKeys(&g)
-	default:
-		q.grantByLanes(&g)
-	}
-	if len(settled.Items) >= RecordItems {
-		g.met |= MetScanLimit
-	}
-	if q.tracker != nil {
-		// If the call has seen all preferred messages, none is left that could borrow a lent key; see mayHaveBorrower.
-		sawAll := g.canLease(q) && g.met&MetScanLimit == 0
-		q.tracker.loansChecked = r.Preferred == nil || sawAll
-	}
-	// The call stopped at its scan limit, so the consumer must ask again, even if one lane is also at its waiting limit.
-	if g.met&MetScanLimit != 0 {
-		g.met &^= MetWaitingLimit
-	}
-	return g.met
+
+	consumer := q.ensureConsumer(r.Consumer)
+	defer q.dropIfIdle(consumer)
+	room := min(r.Credit, q.c.ConsumerInFlight-consumer.held, q.c.MaxInFlight-int(q.leased))
+	g := leaseCall{LeaseRequest: r, now: now, left: room, consumer: consumer, rec: rec, settled: settled, blocked: f.Skip, filter: f}
+	g.fullSize = int(min(uint64(room), q.ready))
+	q.grantInOrder(&g)
+	return q.finishCall(&g)
 }
 
-// grantByKeys leases from a queue that has rules for keys. It must first know which keys the held messages lock, which
-// may take several calls after a restart. The rules in effect then decide the order of the messages.
+// resetLeaseRecord makes rec the empty record of leases that begin now. It keeps the memory of the grants.
+func (q *Queue) resetLeaseRecord(rec *protocol.LeaseRecord, r *LeaseRequest, now int64) {
+	deadline := addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))
+	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder, Deadline: uint64(deadline), Grants: rec.Grants[:0]}
+}
+
+// dropStaleKeyState frees what earlier calls have kept about keys and preferred messages, as far as it no longer applies.
+// It runs even if nothing can be leased, because an idle queue must give that memory back too.
+func (q *Queue) dropStaleKeyState(hasPreferred bool) {
+	q.dropFinishedSearch()
+	if q.tracker == nil {
+		return
+	}
+	q.updateKeyRules()
+	if !hasPreferred && q.search() == nil {
+		q.tracker.keyRanges = nil // it caches only the keys of preferred messages
+	}
+}
+
+// grantInOrder leases messages in the order that the request and the queue's settings ask for. Most calls end up in
+// grantByLanes, which leases whole ranges without reading a message. Each other way exists for one feature.
+func (q *Queue) grantInOrder(g *leaseCall) {
+	if g.Ascending && !q.UsesKeys() {
+		q.grantAscending(g)
+		return
+	}
+	if g.Preferred != nil {
+		// No other message may overtake the preferred ones that the call has not reached.
+		if finished := q.grantPreferred(g); !finished {
+			g.met |= MetScanLimit
+			return
+		}
+	}
+	if q.UsesKeys() && g.Key != nil {
+		q.grantByKeys(g)
+	} else {
+		q.grantByLanes(g)
+	}
+}
+
+// grantByKeys leases from a queue that has rules for keys.
 func (q *Queue) grantByKeys(g *leaseCall) {
+	// A busy key could look free until the keys of the running messages are known, which may take several calls after a
+	// restart.
+	knowsBusyKeys := q.lockHeldKeys(g)
 	switch {
-	case !q.lockHeldKeys(g):
+	case !knowsBusyKeys:
 		g.met |= MetScanLimit
+	// An ordered queue has lost the priorities of some messages, so only their offsets still show each key's order.
 	case q.needsOffsetOrder():
 		q.grantByOffsets(g)
+	// Fair turns, replacement, and limits or rates of keys must compare all keys that wait.
 	case q.scheduler() != nil:
 		q.grantScheduled(g)
+	// Order alone needs no comparison: the lanes are served as usual, and a message whose key is busy is set aside.
 	default:
 		q.grantByLanes(g)
 	}
 	q.noteCaughtUp()
+}
+
+// finishCall returns the result of a call of Lease, and notes what it has left for the next one.
+func (q *Queue) finishCall(g *leaseCall) Outcome {
+	if len(g.settled.Items) >= RecordItems {
+		g.met |= MetScanLimit
+	}
+	wasInterrupted := g.met&MetScanLimit != 0
+	if q.tracker != nil {
+		// If the call has seen all preferred messages, none is left that could borrow a lent key; see mayHaveBorrower.
+		sawAll := g.canLease(q) && !wasInterrupted
+		q.tracker.loansChecked = g.Preferred == nil || sawAll
+	}
+	if wasInterrupted { // the consumer must ask again, which MetWaitingLimit would keep it from doing
+		return g.met &^ MetWaitingLimit
+	}
+	return g.met
 }
 
 // grantByLanes leases from the lanes in turn, by their shares, until the call is full or no lane has more.
@@ -251,41 +292,19 @@ func (q *Queue) spendShare(lane protocol.Lane, n int) {
 	q.share[lane] = uint8(share - n)
 }
 
-// grantFrom processes the lane's next ready range, taking returned messages before fresh ones. It leases up to most
-// messages, or expires them, or moves one to the wait list of its busy key. If the lane has none, it is marked as
-// blocked.
+// grantFrom deals with the lane's next ready range. It leases up to most messages, or expires them, or moves one to the
+// wait list of its busy key. If the lane has none, it is marked as blocked.
 func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
-	base, end, attempts := q.nextReturned(lane, 0)
-	fresh := base == end
-	if fresh {
-		if base, end = q.nextFresh(lane, 0, q.end); base == end {
-			g.blocked[lane] = true
-			return
-		}
-		// scan and low are where the next searches for fresh and for returned messages begin.
-		q.lanes[lane].scan = base
-	} else {
-		q.lanes[lane].low = base
-	}
-	p := piece{base: base, end: end, lane: lane, attempts: attempts, state: stateReturned}
-	if fresh {
-		p.state = stateFresh
+	p := piece{lane: lane}
+	if found := q.seekReady(&p); !found {
+		g.blocked[lane] = true
+		return
 	}
 	if q.expireStale(g, &p) {
 		return
 	}
-	// Lease the piece if its key, the filter and the quarantine allow it.
-	p.end = min(p.end, base+uint64(most))
-	if q.tracker != nil && g.Key != nil {
-		acquired := q.acquireKey(g, &p)
-		// read marks how far the lane's keys have been read, by which acquireKey tells a retry from a later message.
-		if !g.blocked[lane] && !g.readFailed() {
-			q.tracker.read[lane] = max(q.tracker.read[lane], p.end)
-		}
-		if !acquired {
-			return
-		}
-	} else if !q.admit(g, &p) {
+	p.end = min(p.end, p.base+uint64(most))
+	if !q.mayLease(g, &p) {
 		return
 	}
 	q.spendShare(lane, int(p.end-p.base))
@@ -296,9 +315,37 @@ func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
 	}
 }
 
-// grantPiece leases p to the consumer, and adds the grant to the call's record. If p continues the lane's last lease of
-// this call, that lease grows instead, so that consecutive messages share one lease id. A piece that must not share a
-// worker with what the worker already holds is postponed; see Isolation.
+// seekReady sets p to the next ready range of its lane, and moves the lane's cursor there so that the next search is
+// short. Returned messages go before fresh ones, because they have waited longer.
+func (q *Queue) seekReady(p *piece) (found bool) {
+	lane := &q.lanes[p.lane]
+	if p.base, p.end, p.attempts = q.nextReturned(p.lane, 0); p.base < p.end {
+		p.state, lane.low = stateReturned, p.base
+		return true
+	}
+	if p.base, p.end = q.nextFresh(p.lane, 0, q.end); p.base < p.end {
+		p.state, lane.scan = stateFresh, p.base
+		return true
+	}
+	return false
+}
+
+// mayLease reports whether the call's filter and the key of p allow it to be leased. It may shorten p. In a queue that uses
+// keys, it locks the key, or else sets the message aside.
+func (q *Queue) mayLease(g *leaseCall, p *piece) bool {
+	if q.tracker == nil || g.Key == nil {
+		return q.admit(g, p)
+	}
+	acquired := q.acquireKey(g, p)
+	// read marks how far the lane's keys have been read, by which acquireKey tells a retry from a later message.
+	if !g.blocked[p.lane] && !g.readFailed() {
+		q.tracker.read[p.lane] = max(q.tracker.read[p.lane], p.end)
+	}
+	return acquired
+}
+
+// grantPiece leases p to the consumer, and adds the grant to the call's record. A piece that must not share a worker with
+// what the worker already holds is postponed instead; see Isolation.
 func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	if q.conflicts(g, p) {
 		q.postpone(g, p)
@@ -311,39 +358,44 @@ func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	g.left -= int(n)
 	g.granted += int(n)
 	g.consumer.held += int(n)
-	// Extend the lane's last lease if p follows it directly, has the same attempt count, and fits.
-	h := g.latest[p.lane]
-	if h != nil && !g.filter.Detached && h.end() == p.base && h.attempts == p.attempts+1 && uint64(h.size)+n <= MaxLease {
-		h.records += uint16(n)
-		h.left, h.size = h.records, h.records
-		g.rec.Grants[g.entry[p.lane]].Records = uint32(h.records)
+
+	// Consecutive messages share one lease, which saves a timer and a grant for each.
+	last := g.lastLease[p.lane]
+	continuesLast := last != nil && last.end() == p.base && last.attempts == p.attempts+1
+	if !continuesLast || g.filter.Detached || uint64(last.size)+n > MaxLease {
+		q.startLease(g, p)
 		return
 	}
+	last.records += uint16(n)
+	last.left, last.size = last.records, last.records
+	g.rec.Grants[g.lastGrant[p.lane]].Records = uint32(last.records)
+}
+
+// startLease gives the messages of p a lease of their own, which counts as an attempt.
+func (q *Queue) startLease(g *leaseCall, p *piece) {
 	attempts := p.attempts
-	// Otherwise make a new lease, which counts an attempt. The count stops at its 16-bit maximum.
-	if attempts < 1<<16-1 {
+	if attempts < math.MaxUint16 {
 		attempts++
 	}
-	// Reclaim prescribes the id of its lease. Any other call makes a new one.
-	id := g.reclaimed
+	id := g.reclaimed // Reclaim prescribes the id of its lease
 	if id == 0 {
 		// The term in the top 16 bits makes the id unique across leaders.
 		id = uint64(g.Term)<<48 | q.sequence&(1<<48-1)
 		q.sequence++
 	}
+	n := p.end - p.base
 	g.consumer.holder = g.Holder
-	h = q.newLease(id, p.base, n, g.consumer)
+	h := q.newLease(id, p.base, n, g.consumer)
 	h.attempts, h.lane, h.since = attempts, p.lane, g.now
 	q.addDeadline(h, int64(g.rec.Deadline))
-	g.latest[p.lane], g.entry[p.lane] = h, len(g.rec.Grants)
+	g.lastLease[p.lane], g.lastGrant[p.lane] = h, len(g.rec.Grants)
 	g.rec.Grants = append(g.rec.Grants, protocol.Grant{Lease: id, Base: p.base, Records: uint32(n), Attempt: attempts})
 }
 
 // Relet leases one ready message again without counting an attempt, for a consumer that is still working on it after its lease
 // has expired. It overwrites rec, and reports whether that has the grant. The limits and key order of Lease apply.
 func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.LeaseRecord) bool {
-	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))), Grants: rec.Grants[:0]}
+	q.resetLeaseRecord(rec, &r, now)
 	states := stateReturned
 	if !q.LimitsKeys() {
 		states |= stateFresh // a failover has lost its lease

@@ -126,7 +126,7 @@ func TestAnExpiredMessageThatWasOvertakenStillReplaces(t *testing.T) {
 	q := newKeyed(t, func(c *Config) { c.Latest = true })
 	q.publish(7, 7, 0)
 	r := q.request(3)
-	r.Fresh = func(offset uint64) (uint64, int64) { return offset + 1, []int64{0, 1, 0}[offset] }
+	r.Expiry = func(offset uint64) (uint64, int64) { return offset + 1, []int64{0, 1, 0}[offset] }
 	r.Preferred = func() (base, end uint64) { return 2 + q.leased, 3 }
 	q.Lease(r, Filter{}, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 	require.Equal(t, protocol.StateLeased, q.State(2))

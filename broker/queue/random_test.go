@@ -138,7 +138,7 @@ func (r *modelCheck) lease() {
 	consumer := 1 + r.Uint64N(4)
 	credit := r.IntN(40 + int(r.backlog/6))
 	request := LeaseRequest{Consumer: consumer, Holder: fmt.Sprint("c", consumer, ".", r.IntN(3)), Credit: credit, Term: 3}
-	request.Fresh = func(offset uint64) (uint64, int64) {
+	request.Expiry = func(offset uint64) (uint64, int64) {
 		end := offset + 1
 		for end < r.m.end() && r.m.at(end).expireAt == r.m.at(offset).expireAt {
 			end++
@@ -147,7 +147,7 @@ func (r *modelCheck) lease() {
 	}
 	request.Key = r.key
 	if r.IntN(3) == 0 {
-		request.Fresh = nil
+		request.Expiry = nil
 	}
 	room := min(credit, r.m.c.ConsumerInFlight-r.m.leased[consumer], r.m.c.MaxInFlight-int(r.m.count[2]))
 	var rec protocol.LeaseRecord

@@ -179,10 +179,10 @@ func (q *Queue) firstUnread(lane protocol.Lane) piece {
 // replacesAlthoughStale reports whether p must be set aside even if its time to live has ended, because it has replaced
 // older messages. It then expires when its turn comes.
 func (q *Queue) replacesAlthoughStale(g *leaseCall, p *piece) bool {
-	if !q.c.Latest || g.Fresh == nil || p.attempts > 0 {
+	if !q.c.Latest || g.Expiry == nil || p.attempts > 0 {
 		return false
 	}
-	_, expireAt := g.Fresh(p.base)
+	_, expireAt := g.Expiry(p.base)
 	return expireAt != Vanished
 }
 
