@@ -110,7 +110,7 @@ func TestOneLongDelayDoesNotKeepTheLog(t *testing.T) {
 		require.Positive(t, p.PartLog().Start())
 		carried := stat(t, b, "messages_carried")
 		require.GreaterOrEqual(t, carried, uint64(4*4))
-		require.Nil(t, p.Held())
+		require.Nil(t, p.RetentionPin())
 
 		ok, err := p.Delays().Cancel(ctx, tickets[0])
 		require.NoError(t, err)
@@ -186,7 +186,7 @@ func TestWhatWaitsInMostOfASegmentKeepsIt(t *testing.T) {
 		tend(b)
 	}
 	require.Zero(t, stat(t, b, "messages_carried"))
-	h := p.Held()
+	h := p.RetentionPin()
 	require.NotNil(t, h)
 	require.Equal(t, protocol.HeldByDelayed, h.By)
 	require.Equal(t, tickets[0], h.Offset)

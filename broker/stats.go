@@ -168,7 +168,7 @@ func (b *Broker) producers() (n uint64) {
 func (b *Broker) held() (partitions, bytes uint64) {
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			if h := p.Held(); h != nil {
+			if h := p.RetentionPin(); h != nil {
 				partitions++
 				bytes += h.Bytes
 			}

@@ -90,7 +90,7 @@ func (t *Topic) Info() protocol.TopicInfo {
 	info := protocol.TopicInfo{Name: t.name, ID: t.id, Settings: t.Settings().List()}
 	for _, p := range t.Partitions() {
 		info.Partitions = append(info.Partitions, p.PartLog().Info())
-		for h := range p.Holds() {
+		for h := range p.Pins() {
 			if len(info.Holds) < protocol.MaxHolds {
 				info.Holds = append(info.Holds, h.PartitionHold)
 			}

@@ -27,6 +27,6 @@ func purgeQueue(a admin, in *purgeInput) (purgeResult, error) {
 	if err != nil {
 		return purgeResult{}, err
 	}
-	held, _ := manage.HeldByTransactions(a.ctx, raw.Of(a.Client), in.Topic, in.Queue) // an error would hide that the purge has happened
+	held, _ := manage.PinnedByTransactions(a.ctx, raw.Of(a.Client), in.Topic, in.Queue) // an error would hide that the purge has happened
 	return purgeResult{Purged: n, Held: held.Messages}, nil
 }

@@ -19,8 +19,8 @@ import (
 
 // This file asks a broker what its open transactions hold back, for the command line and the HTTP API.
 
-// HeldByTransactions returns the jobs of a queue that wait behind open transactions. They are the same for all queues of a topic.
-func HeldByTransactions(ctx context.Context, cl rpc.Asker, topic, queue string) (activity.Held, error) {
+// PinnedByTransactions returns the jobs of a queue that wait behind open transactions. They are the same for all queues of a topic.
+func PinnedByTransactions(ctx context.Context, cl rpc.Asker, topic, queue string) (activity.Held, error) {
 	var q activity.Queue
 	err := cl.Ask(ctx, protocol.OpSubscriptionActivity, topic, &protocol.SubscriptionName{Name: queue}, &q)
 	return q.Held(), unlessDenied(err)

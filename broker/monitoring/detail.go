@@ -250,7 +250,7 @@ func (d *detail) topic(t *topicRow, topic *broker.Topic) {
 			q := t.queue(name(subscription))
 			q.used.Age, q.used.Size = max(q.used.Age, used.Age), max(q.used.Size, used.Size)
 		})
-		for h := range p.Holds() {
+		for h := range p.Pins() {
 			if byQueue := h.Subscription != "" && !h.By.IsTransaction(); byQueue && h.Lasting {
 				t.queue(name(h.Subscription)).retainedBytes += h.Bytes
 				break // retention and compaction wait for the same segments

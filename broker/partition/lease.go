@@ -176,7 +176,7 @@ func (q *queueState) checkSpaceToLease() error {
 // is the limit that metrics count, if any.
 func (q *queueState) stopped() (stopped bool, met queue.Outcome) {
 	if q.lacksRoomForLeases() {
-		return true, queue.MetHoldLimit
+		return true, queue.MetRangeLimit
 	}
 	return q.waitsForFilter() || q.rewinds.waits || q.leftOutSearch != nil, 0
 }

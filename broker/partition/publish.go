@@ -393,7 +393,7 @@ var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "r
 // no space get an error that clients do not retry, and that tells them to abort.
 func (b *publication) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
 	p := b.part
-	if !p.rt.retention.HeldByTransactions(p.rt.Clock.Steady()) {
+	if !p.rt.retention.PinnedByTransactions(p.rt.Clock.Steady()) {
 		return
 	}
 	for i := range receipts {

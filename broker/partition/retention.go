@@ -16,18 +16,18 @@ import (
 // This file gives package retention, which removes old segments, its access to the partition. The interfaces
 // retention.Host and retention.Locked describe the methods.
 
-// Held reports what keeps retention from removing segments, or nil.
-func (p *Core) Held() *protocol.PartitionHold {
-	if h := p.retention.Held(); h != nil {
+// RetentionPin reports what keeps retention from removing segments, or nil.
+func (p *Core) RetentionPin() *protocol.PartitionHold {
+	if h := p.retention.LastPin(); h != nil {
 		return &h.PartitionHold
 	}
 	return nil
 }
 
-// Holds yields what holds back the partition's retention, and then what holds back its compaction. It takes no lock.
-func (p *Core) Holds() iter.Seq[*retention.Hold] {
-	return func(yield func(*retention.Hold) bool) {
-		for _, h := range [...]*retention.Hold{p.retention.Held(), p.compaction.Held()} {
+// Pins yields what holds back the partition's retention, and then what holds back its compaction. It takes no lock.
+func (p *Core) Pins() iter.Seq[*retention.Pin] {
+	return func(yield func(*retention.Pin) bool) {
+		for _, h := range [...]*retention.Pin{p.retention.LastPin(), p.compaction.LastPin()} {
 			if h != nil && !yield(h) {
 				return
 			}

@@ -26,9 +26,9 @@ func (q *Queue) grantAscending(g *leaseCall) {
 }
 
 // canLease reports whether the call may lease more. The call ends when the consumer has no credit left, when one of its
-// two log records is full, when the queue has reached MaxHolds, or when a message could not be read.
+// two log records is full, when the queue has reached MaxLeasedRanges, or when a message could not be read.
 func (g *leaseCall) canLease(q *Queue) bool {
-	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds && !g.readFailed()
+	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.leasedRanges < MaxLeasedRanges && !g.readFailed()
 }
 
 // readFailed reports whether the answer of Expiry or Key must not be used.

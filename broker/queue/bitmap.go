@@ -7,7 +7,7 @@ import (
 )
 
 // This file stores the states of the offsets from the floor (the oldest unsettled one) on. A fresh message has never
-// been leased, and a returned one is ready again. A hold is a range that is leased, retrying or dying together.
+// been leased, and a returned one is ready again. A leasedRange is a range that is leased, retrying or dying together.
 
 const (
 	chunkShift = 12
@@ -103,16 +103,16 @@ func chunkBase(offset uint64) uint64 { return offset &^ (chunkSize - 1) }
 //	returned[l]  1 0 0 0 0 …   ready again in lane l; returned[asideRow(l)]: waits for its key
 //	planes       0 …           bit 0 of the attempt counts
 //	             1 …           bit 1
-//	holds ──▶ lease ──▶ delay ──▶ …    the holds that begin in this chunk
+//	leasedRanges ──▶ lease ──▶ delay ──▶ …    the leasedRanges that begin in this chunk
 type chunk struct {
-	done     *bitmap
-	returned [2 * protocol.Lanes]*bitmap
-	planes   []*bitmap
-	holds    *hold
-	settled  uint16 // number of bits set in done
-	ready    uint16 // number of bits set in returned
-	attempts uint16 // attempt count of every returned message, unless mixed
-	mixed    bool   // the attempt counts differ, and are in planes
+	done         *bitmap
+	returned     [2 * protocol.Lanes]*bitmap
+	planes       []*bitmap
+	leasedRanges *leasedRange
+	settled      uint16 // number of bits set in done
+	ready        uint16 // number of bits set in returned
+	attempts     uint16 // attempt count of every returned message, unless mixed
+	mixed        bool   // the attempt counts differ, and are in planes
 }
 
 // fullChunk is shared by all chunks whose offsets are all settled. It is read-only.
@@ -145,14 +145,14 @@ var fullPage = func() *page {
 
 // freeLists holds objects for reuse, at most maxSpare of each type.
 type freeLists struct {
-	pages     []*page
-	chunks    []*chunk
-	bitmaps   []*bitmap
-	holds     []*hold
-	gaps      []*gaps
-	consumers []*consumer
-	ranges    []*waitRange
-	pieces    []piece // scratch buffer of piecesIn
+	pages        []*page
+	chunks       []*chunk
+	bitmaps      []*bitmap
+	leasedRanges []*leasedRange
+	gaps         []*gaps
+	consumers    []*consumer
+	ranges       []*waitRange
+	pieces       []piece // scratch buffer of piecesIn
 }
 
 const maxSpare = 64
@@ -354,7 +354,7 @@ func (q *Queue) dropChunk(c *chunk) {
 	if c == nil || c == fullChunk {
 		return
 	}
-	if c.ready != 0 || c.holds != nil {
+	if c.ready != 0 || c.leasedRanges != nil {
 		panic("queue: released a chunk with pending messages")
 	}
 	if c.done != nil {

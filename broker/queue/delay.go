@@ -7,13 +7,13 @@ import (
 )
 
 // A retrying message normally has a timer of its own. In a queue with many timers, retry delays end at rounded times,
-// and messages of one block of MaxLease offsets that have the same lane, attempts and due time share one hold. The
-// number of holds then grows with the range of the offsets, not with the number of messages.
+// and messages of one block of MaxLease offsets that have the same lane, attempts and due time share one leasedRange. The
+// number of leasedRanges then grows with the range of the offsets, not with the number of messages.
 
 const (
 	// maxExactDelays is the number of retry timers at which new delays start to be rounded and shared.
 	maxExactDelays = 10_000
-	// maxShareSearch limits the holds that are examined to find one to share. The newest are examined first.
+	// maxShareSearch limits the leasedRanges that are examined to find one to share. The newest are examined first.
 	maxShareSearch = 512
 )
 
@@ -41,25 +41,25 @@ func (q *Queue) startBackoff(s *protocol.Settled, p *piece) {
 }
 
 // startDelay makes the detached messages of p wait for a retry until s.At. In a queue with many timers they join a
-// matching hold of their block, if there is one; otherwise they get a new hold.
+// matching leasedRange of their block, if there is one; otherwise they get a new leasedRange.
 func (q *Queue) startDelay(s *protocol.Settled, p *piece) {
 	n := p.end - p.base
 	q.retrying += n
-	// A block is an aligned range of MaxLease offsets. A shared hold counts its gaps from the block's start, so that
+	// A block is an aligned range of MaxLease offsets. A shared leasedRange counts its gaps from the block's start, so that
 	// any message of the block can join.
 	origin := p.base
 	if block := blockOf(p.base); q.sharesDelays() && p.end <= block+MaxLease {
 		origin = block
-		h := q.makeChunk(p.base).holds
+		h := q.makeChunk(p.base).leasedRanges
 		for i := 0; h != nil && i < maxShareSearch; h, i = h.next, i+1 {
-			if h.kind == holdDelay && h.origin == block && h.due == int64(s.At) && h.attempts == s.Attempts && h.lane == p.lane {
+			if h.kind == rangeRetrying && h.origin == block && h.due == int64(s.At) && h.attempts == s.Attempts && h.lane == p.lane {
 				q.joinDelay(h, p.base, p.end)
 				return
 			}
 		}
 	}
-	h := takeSpare(&q.spares().holds)
-	*h = hold{base: p.base, origin: origin, due: int64(s.At), attempts: s.Attempts, lane: p.lane, kind: holdDelay,
+	h := takeSpare(&q.spares().leasedRanges)
+	*h = leasedRange{base: p.base, origin: origin, due: int64(s.At), attempts: s.Attempts, lane: p.lane, kind: rangeRetrying,
 		records: uint16(n), left: uint16(n)}
 	q.link(h)
 	q.delays.add(&q.delays, h)
@@ -71,7 +71,7 @@ func blockOf(offset uint64) uint64 { return offset &^ (MaxLease - 1) }
 // joinDelay adds the messages [base, end) to the retry delay h, so that they share its timer. They lie in the same
 // block of offsets as h. The range of h grows to include them, and any offsets between the old and the new messages are
 // marked as gaps, which h does not contain.
-func (q *Queue) joinDelay(h *hold, base, end uint64) {
+func (q *Queue) joinDelay(h *leasedRange, base, end uint64) {
 	q.markGap(h, end, h.base)
 	q.markGap(h, h.end(), base)
 	for i := base - h.origin; h.gaps != nil && i < end-h.origin; i++ {

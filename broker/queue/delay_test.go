@@ -21,7 +21,7 @@ func TestRetryOfMillionMessagesDoesNotBlockReadyOnes(t *testing.T) {
 	c := wide()
 	c.BackoffMin, c.BackoffMax, c.Jitter = hour, hour, 20
 	q := New(1, 0, c)
-	const failing = MaxHolds + 24_000
+	const failing = MaxLeasedRanges + 24_000
 	q.Extend(failing + 10)
 	var rec protocol.SettleRecord
 	for now := int64(0); q.Counts().Retrying < failing; {
@@ -37,7 +37,7 @@ func TestRetryOfMillionMessagesDoesNotBlockReadyOnes(t *testing.T) {
 				}
 			}
 		}
-		require.Less(t, q.holds, uint32(50_000))
+		require.Less(t, q.leasedRanges, uint32(50_000))
 	}
 	require.Equal(t, uint32(10), take(q, 1, 100, 0)[0].Records)
 	tick(q, 2*hour)
@@ -97,7 +97,7 @@ func TestRetrySharedDelaysKeepEachDueTime(t *testing.T) {
 			q = restored
 		}
 	}
-	require.Less(t, q.holds, uint32(maxExactDelays+100))
+	require.Less(t, q.leasedRanges, uint32(maxExactDelays+100))
 	for now := second; len(due) > 0; now += second / 2 {
 		tick(q, now)
 		for o, at := range due {

@@ -14,7 +14,7 @@
 //
 // Memory is used per range or per bit, not per message. Everything below the floor is settled and takes none. The fresh
 // messages of a lane (a priority) are those after its cursor. Settled and returned messages above the floor are bits in
-// chunks of 4,096 offsets. A lease, a retry delay or a pending dead letter is one object, a hold, for a range of
+// chunks of 4,096 offsets. A lease, a retry delay or a pending dead letter is one object, a leasedRange, for a range of
 // messages. Lanes take at most three bits per offset, and the messages that wait for a key are ranges.
 //
 // A message leaves a queue only through exit, which takes a Cause.

@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A message is dying from its last failure until its dead letter is durable. A hold is a range of such messages, and
+// A message is dying from its last failure until its dead letter is durable. A leasedRange is a range of such messages, and
 // the history is what the queue remembers of failed deliveries.
 
 const (
@@ -73,9 +73,9 @@ func (q *Queue) forgetFailures(base, end uint64) {
 	}
 }
 
-// dyingEntry records why the messages of a hold are dying. Entries are linked in the order in which they started dying.
+// dyingEntry records why the messages of a leasedRange are dying. Entries are linked in the order in which they started dying.
 type dyingEntry struct {
-	hold         *hold
+	leasedRange  *leasedRange
 	prev, next   *dyingEntry
 	reason       string
 	holder       string
@@ -96,16 +96,16 @@ type Dying struct {
 }
 
 // startDying makes the detached messages of p wait for their dead letters, with the reason from s. It adds an entry to
-// the dying list for every MaxLease messages, which is the most that a hold can contain. Messages that were not leased
+// the dying list for every MaxLease messages, which is the most that a leasedRange can contain. Messages that were not leased
 // may be dying for the second time, after a rewind, so recallDelivery restores the details of their last delivery.
 func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 	for base := p.base; base < p.end; {
 		end := min(p.end, base+MaxLease)
-		h := takeSpare(&q.spares().holds)
-		*h = hold{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: holdDying,
+		h := takeSpare(&q.spares().leasedRanges)
+		*h = leasedRange{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: rangeDying,
 			records: uint16(end - base), left: uint16(end - base)}
 		q.addDying(&dyingEntry{
-			hold:         h,
+			leasedRange:  h,
 			reason:       s.Reason,
 			holder:       p.holder,
 			lettersEnd:   s.At,
@@ -119,7 +119,7 @@ func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 	}
 }
 
-// addDying adds the hold of d to the queue and its counts, and d to the end of the dying list.
+// addDying adds the leasedRange of d to the queue and its counts, and d to the end of the dying list.
 func (q *Queue) addDying(d *dyingEntry) {
 	list := q.needRare()
 	d.prev = list.lastDying
@@ -130,10 +130,10 @@ func (q *Queue) addDying(d *dyingEntry) {
 	}
 	list.lastDying = d
 
-	d.hold.dying = d
-	q.link(d.hold)
-	list.dying += uint64(d.hold.left)
-	q.retrying += uint64(d.hold.left)
+	d.leasedRange.dying = d
+	q.link(d.leasedRange)
+	list.dying += uint64(d.leasedRange.left)
+	q.retrying += uint64(d.leasedRange.left)
 }
 
 // unlinkDying removes d from the dying list.
@@ -154,7 +154,7 @@ func (q *Queue) unlinkDying(d *dyingEntry) {
 // letter for each, and calls Died when it is durable.
 func (q *Queue) Dying(most int, dst []Dying) []Dying {
 	for d := q.oldestDying(); d != nil; d = d.next {
-		for o := d.hold.base; o < d.hold.end(); o++ {
+		for o := d.leasedRange.base; o < d.leasedRange.end(); o++ {
 			if most--; most < 0 {
 				return dst
 			}
@@ -175,7 +175,7 @@ func (q *Queue) Dying(most int, dst []Dying) []Dying {
 // describe returns what the entry knows about its message at offset, for the dead letter. The entry has only the time
 // of the last delivery, which is also that of the first if there was just one attempt.
 func (d *dyingEntry) describe(offset uint64) Dying {
-	x := Dying{Offset: offset, Attempts: d.hold.attempts, Reason: d.reason, Holder: d.holder, LastDelivery: d.since, Mark: d.lettersEnd}
+	x := Dying{Offset: offset, Attempts: d.leasedRange.attempts, Reason: d.reason, Holder: d.holder, LastDelivery: d.since, Mark: d.lettersEnd}
 	if d.firstAttempt {
 		x.FirstDelivery = d.since
 	}
@@ -187,7 +187,7 @@ func (d *dyingEntry) describe(offset uint64) Dying {
 func (q *Queue) DyingRanges() iter.Seq2[Dying, uint64] {
 	return func(yield func(first Dying, end uint64) bool) {
 		for d := q.oldestDying(); d != nil; d = d.next {
-			if !yield(d.describe(d.hold.base), d.hold.end()) {
+			if !yield(d.describe(d.leasedRange.base), d.leasedRange.end()) {
 				return
 			}
 		}
@@ -201,7 +201,7 @@ func (q *Queue) DyingFor(reason string, base, end uint64) iter.Seq2[uint64, uint
 		stop := min(end, q.end)
 		for b, next := q.nextWindow(base, stop, stateDying); b < stop; b, next = q.nextWindow(next, stop, stateDying) {
 			for _, p := range q.piecesIn(b, next, stateDying) {
-				if p.hold.dying.reason == reason && !yield(p.base, p.end) {
+				if p.leasedRange.dying.reason == reason && !yield(p.base, p.end) {
 					return
 				}
 			}
@@ -216,7 +216,7 @@ func (q *Queue) ResumeDying(first Dying, end uint64) {
 		q.detach(p)
 		p.holder, p.since = first.Holder, first.LastDelivery
 		q.transition(&protocol.Settled{Verb: protocol.SettledDying, Attempts: first.Attempts, Reason: first.Reason, At: first.Mark}, p)
-		q.rare.lastDying.firstAttempt = first.FirstDelivery != 0 // the range fits in one hold, as it did before
+		q.rare.lastDying.firstAttempt = first.FirstDelivery != 0 // the range fits in one leasedRange, as it did before
 	})
 }
 
@@ -232,7 +232,7 @@ func (q *Queue) DyingCount() uint64 {
 // nothing, if the message was not dying.
 func (q *Queue) Died(offset uint64, rec *protocol.SettleRecord) bool {
 	for _, p := range q.piecesIn(offset, offset+1, stateDying) {
-		s := protocol.Settled{Verb: protocol.SettledDead, Base: offset, Records: 1, Attempts: p.attempts, Reason: p.hold.dying.reason}
+		s := protocol.Settled{Verb: protocol.SettledDead, Base: offset, Records: 1, Attempts: p.attempts, Reason: p.leasedRange.dying.reason}
 		q.detach(&p)
 		q.transition(&s, &p)
 		rec.Generation = q.generation

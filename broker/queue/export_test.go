@@ -13,8 +13,8 @@ func (q *Queue) Holding(f func(offset uint64)) {
 	if q.tracker != nil {
 		q.tracker.lockFrom = allLocked
 	}
-	for _, h := range q.holdsByOffset() {
-		if h.kind == holdDelay && q.tracker != nil && q.tracker.backoffFrees {
+	for _, h := range q.rangesByOffset() {
+		if h.kind == rangeRetrying && q.tracker != nil && q.tracker.backoffFrees {
 			continue
 		}
 		for b, e := h.nextRange(h.base, h.end()); b < e; b, e = h.nextRange(e, h.end()) {
@@ -38,9 +38,9 @@ func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst,
 // Restore rebuilds the queue that AppendSnapshot wrote, with the settings c.
 func Restore(src []byte, c Config) (*Queue, error) { return restore(src, c, nil) }
 
-// holdsByOffset returns all holds, sorted by their first offset.
-func (q *Queue) holdsByOffset() []*hold {
-	var list []*hold
+// rangesByOffset returns all leasedRanges, sorted by their first offset.
+func (q *Queue) rangesByOffset() []*leasedRange {
+	var list []*leasedRange
 	for _, h := range q.leases {
 		list = append(list, h)
 	}
@@ -48,9 +48,9 @@ func (q *Queue) holdsByOffset() []*hold {
 		list = append(list, *q.delays...)
 	}
 	for d := q.oldestDying(); d != nil; d = d.next {
-		list = append(list, d.hold)
+		list = append(list, d.leasedRange)
 	}
-	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
+	slices.SortFunc(list, func(a, b *leasedRange) int { return cmp.Compare(a.base, b.base) })
 	return list
 }
 

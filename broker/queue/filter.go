@@ -28,7 +28,7 @@ const (
 	MetSuspect                              // the same for a message at which Filter.NoSuspects stops, or that must wait for Isolation.Batches
 	MetScanLimit                            // LeaseRequest.Steps or RecordItems are used up; another call continues
 	MetWaitingLimit                         // there is no memory for more messages to wait for their keys
-	MetHoldLimit                            // MaxHolds
+	MetRangeLimit                           // MaxLeasedRanges
 	MetMaxInFlight                          // Config.MaxInFlight
 	MetConsumerInFlight                     // Config.ConsumerInFlight
 	MetPause                                // Config.Paused
@@ -39,8 +39,8 @@ func (q *Queue) limitsReached(consumer uint64) (met Outcome) {
 	if q.c.Paused {
 		return MetPause
 	}
-	if q.holds >= MaxHolds {
-		met |= MetHoldLimit
+	if q.leasedRanges >= MaxLeasedRanges {
+		met |= MetRangeLimit
 	}
 	if int(q.leased) >= q.c.MaxInFlight {
 		met |= MetMaxInFlight

@@ -170,7 +170,7 @@ func (o *keyTracker) lock(offset, hash uint64) {
 // forgetHeldKeys is called when held messages may be missing from locks, after a replay or a change of rules. The next
 // lease calls then read the keys of the held messages first.
 func (q *Queue) forgetHeldKeys() {
-	if o := q.tracker; o != nil && o.locksKeys() && q.holds > 0 {
+	if o := q.tracker; o != nil && o.locksKeys() && q.leasedRanges > 0 {
 		o.lockFrom = q.floor
 	}
 }

@@ -86,7 +86,7 @@ func (q *Queue) logOutdated(offset, newer uint64, rec *protocol.SettleRecord) (i
 }
 
 // replayOutdated applies an extension of the lease h if logOutdated has written it.
-func (q *Queue) replayOutdated(h *hold, s *protocol.Settled) {
+func (q *Queue) replayOutdated(h *leasedRange, s *protocol.Settled) {
 	digits, isOutdated := strings.CutPrefix(s.Reason, reasonOutdated)
 	if !isOutdated || !h.has(s.Base, s.End()) {
 		return

@@ -67,7 +67,7 @@ type LeaseRequest struct {
 	From      uint64
 
 	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. The
-	// owner prefers the parts of open batches while it has too many of those. They overtake other lanes and the waiting
+	// owner prefers the parts of open batches while memory or disk space is short. They overtake other lanes and the waiting
 	// messages of their keys, but the limits of each key apply. It may be nil.
 	Preferred func() (base, end uint64)
 	// PreferredAt, which Preferred requires, reports whether the message at offset is among those. The same applies to
@@ -79,21 +79,21 @@ type LeaseRequest struct {
 // it fills.
 type leaseCall struct {
 	LeaseRequest
-	now      int64
-	left     int // messages that the call may still lease
-	granted  int // messages that it has leased
-	fullSize int // messages that it could lease if none were near its limit on attempts
-	consumer *consumer
-	rec      *protocol.LeaseRecord
-	settled  *protocol.SettleRecord
-	lastLease [protocol.Lanes]*hold // the lane's last lease of this call, which may still grow
-	lastGrant [protocol.Lanes]int   // index of that lease in rec.Grants
-	blocked  [protocol.Lanes]bool  // the lane has nothing more for this call
-	filter   Filter
-	steps    int                        // steps taken so far; see LeaseRequest.Steps
-	exempted int                        // ranges of exempt messages that its searches have passed over
-	lastKey  struct{ end, hash uint64 } // cache of listHash: the hash of the message at end-1
-	met      Outcome
+	now       int64
+	left      int // messages that the call may still lease
+	granted   int // messages that it has leased
+	fullSize  int // messages that it could lease if none were near its limit on attempts
+	consumer  *consumer
+	rec       *protocol.LeaseRecord
+	settled   *protocol.SettleRecord
+	lastLease [protocol.Lanes]*leasedRange // the lane's last lease of this call, which may still grow
+	lastGrant [protocol.Lanes]int          // index of that lease in rec.Grants
+	blocked   [protocol.Lanes]bool         // the lane has nothing more for this call
+	filter    Filter
+	steps     int                        // steps taken so far; see LeaseRequest.Steps
+	exempted  int                        // ranges of exempt messages that its searches have passed over
+	lastKey   struct{ end, hash uint64 } // cache of listHash: the hash of the message at end-1
+	met       Outcome
 
 	reclaimed uint64 // the id of the lease that Reclaim grants; 0 = a new one
 	restores  bool   // the message is running already, so the rate of its key does not apply
@@ -442,30 +442,30 @@ func (q *Queue) LeaseOf(offset uint64) (lease, consumer uint64) {
 	if len(found) == 0 {
 		return 0, 0
 	}
-	return found[0].hold.id, found[0].hold.consumer.id
+	return found[0].leasedRange.id, found[0].leasedRange.consumer.id
 }
 
 // newLease creates a lease of n messages from base. The caller updates the message counts.
-func (q *Queue) newLease(id, base, n uint64, k *consumer) *hold {
-	h := takeSpare(&q.spares().holds)
-	*h = hold{base: base, origin: base, id: id, consumer: k, kind: holdLease,
+func (q *Queue) newLease(id, base, n uint64, k *consumer) *leasedRange {
+	h := takeSpare(&q.spares().leasedRanges)
+	*h = leasedRange{base: base, origin: base, id: id, consumer: k, kind: rangeLeased,
 		records: uint16(n), left: uint16(n), size: uint16(n)}
 	q.link(h)
 	if q.leases == nil {
-		q.leases = make(map[uint64]*hold)
+		q.leases = make(map[uint64]*leasedRange)
 	}
 	q.leases[id] = h
 	return h
 }
 
 // addDeadline starts the timer of a new lease.
-func (q *Queue) addDeadline(h *hold, deadline int64) {
+func (q *Queue) addDeadline(h *leasedRange, deadline int64) {
 	h.due, h.deadline = deadline, deadline
 	q.deadlines.add(&q.deadlines, h)
 }
 
 // setDeadline changes the deadline of a lease.
-func (q *Queue) setDeadline(h *hold, deadline int64) {
+func (q *Queue) setDeadline(h *leasedRange, deadline int64) {
 	h.due, h.deadline = deadline, deadline
 	q.deadlines.fix(h)
 }

@@ -4,19 +4,19 @@ import "github.com/millrace-mq/millrace/protocol"
 
 // What each object takes, in bytes, including its entries in tables and heaps and their usual spare capacity.
 const (
-	keyBytes       = 128
-	arrivalBytes   = 24 // more for each key, with Config.Latest
-	listBytes      = 92
-	waitRangeBytes = 44
-	chunkBytes     = 64  // of chunkRanges
-	entryBytes     = 36  // in keyTracker.locks, offered, keyRanges or lenders
-	checkBytes     = 200 // in keyScheduler.unchecked, and in the owner's search
-	bitmapBytes    = 640 // with its share of the chunk
-	holdBytes      = 160
-	historyBytes   = 200
-	rangeBytes     = 16
-	claimBytes     = 48
-	ratedKeyBytes  = 72 // in keyRates
+	keyBytes         = 128
+	arrivalBytes     = 24 // more for each key, with Config.Latest
+	listBytes        = 92
+	waitRangeBytes   = 44
+	chunkBytes       = 64  // of chunkRanges
+	entryBytes       = 36  // in keyTracker.locks, offered, keyRanges or lenders
+	checkBytes       = 200 // in keyScheduler.unchecked, and in the owner's search
+	bitmapBytes      = 640 // with its share of the chunk
+	leasedRangeBytes = 160
+	historyBytes     = 200
+	rangeBytes       = 16
+	claimBytes       = 48
+	ratedKeyBytes    = 72 // in keyRates
 )
 
 // defaultKeyMemory applies until SetKeyMemory is called.
@@ -38,7 +38,7 @@ func (q *Queue) Memory() Memory {
 	return Memory{
 		Keys:       keys,
 		Priorities: q.ownLanes.bytes(),
-		Leases:     int64(q.holds)*holdBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes + int64(len(q.claims()))*claimBytes,
+		Leases:     int64(q.leasedRanges)*leasedRangeBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes + int64(len(q.claims()))*claimBytes,
 	}
 }
 

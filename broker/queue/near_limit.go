@@ -52,7 +52,7 @@ func (q *Queue) countNearLimit(failures uint16, n int) Suspects {
 // heldNearLimit counts the messages of the lease h that are near their limit on attempts, so that their worker is not
 // given a last attempt beside them. A lease that has outlasted the visibility timeout counts as none. Otherwise a
 // consumer that keeps extending one long job would hold up every last attempt.
-func (q *Queue) heldNearLimit(h *hold, now int64) Suspects {
+func (q *Queue) heldNearLimit(h *leasedRange, now int64) Suspects {
 	if now-h.since >= q.c.Visibility {
 		return Suspects{}
 	}

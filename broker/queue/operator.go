@@ -65,7 +65,7 @@ func (q *Queue) CancelRange(base, end uint64, reason string, now int64, rec *pro
 		s := protocol.Settled{Verb: protocol.SettledExpired, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts,
 			At: uint64(now), Reason: truncateReason(reason)}
 		if p.state == stateLease {
-			s.Lease = p.hold.id
+			s.Lease = p.leasedRange.id
 		}
 		cancelled += p.end - p.base
 		q.detach(p)

@@ -119,7 +119,7 @@ func (q *Queue) restoreRetryingLease(g *leaseCall, p *piece) {
 	}
 	q.detach(p)
 	q.requeue(p.lane, p.base, p.end, p.attempts)
-	p.state, p.hold = stateReturned, nil
+	p.state, p.leasedRange = stateReturned, nil
 	q.restoreLease(g, p)
 }
 
@@ -131,7 +131,7 @@ func (q *Queue) holdsKey(offset uint64) bool {
 
 // hasRoomFor reports whether the limits on leased messages allow the consumer one more.
 func (q *Queue) hasRoomFor(consumer uint64) bool {
-	return q.holds < MaxHolds && int(q.leased) < q.c.MaxInFlight && q.InFlight(consumer) < q.c.ConsumerInFlight
+	return q.leasedRanges < MaxLeasedRanges && int(q.leased) < q.c.MaxInFlight && q.InFlight(consumer) < q.c.ConsumerInFlight
 }
 
 // releaseRedelivery is part of Reclaim. After a lease has run out, the queue may have leased the message again to the

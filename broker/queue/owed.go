@@ -79,7 +79,7 @@ func (q *Queue) dieAgain(death *Dying, p *piece, rec *protocol.SettleRecord) {
 // recallDelivery adds the consumer and the delivery times to an entry that dieAgain has created. The SETTLE record
 // lacks them, so they are taken from the range that OweLetters recorded. Any other entry is left unchanged.
 func (q *Queue) recallDelivery(d *dyingEntry) {
-	death, _ := q.owedAt(d.hold.base, d.hold.end())
+	death, _ := q.owedAt(d.leasedRange.base, d.leasedRange.end())
 	if death == nil || death.Reason != d.reason {
 		return
 	}

@@ -37,9 +37,9 @@ func (p *piece) peek(offset uint64) protocol.PeekItem {
 	it := protocol.PeekItem{Offset: offset, State: protocol.StateReady, Attempts: p.attempts}
 	switch p.state {
 	case stateLease:
-		it.State, it.At, it.Lease, it.Holder = protocol.StateLeased, uint64(p.hold.due), p.hold.id, p.holder
+		it.State, it.At, it.Lease, it.Holder = protocol.StateLeased, uint64(p.leasedRange.due), p.leasedRange.id, p.holder
 	case stateDelay:
-		it.State, it.At = protocol.StateRetrying, uint64(p.hold.due)
+		it.State, it.At = protocol.StateRetrying, uint64(p.leasedRange.due)
 	case stateDying:
 		it.State = protocol.StateRetrying
 	}

@@ -25,19 +25,19 @@ const (
 )
 
 // piece is a range of unsettled messages in one chunk that have the same lane, state and attempt count. Each state is
-// stored differently (cursors, bitmaps, holds), and a piece is the common form in which operations find and move
+// stored differently (cursors, bitmaps, leasedRanges), and a piece is the common form in which operations find and move
 // messages.
 type piece struct {
-	base, end uint64
-	hold      *hold  // nil if the messages are ready
-	since     int64  // lease: when it was granted, ns
-	holder    string // lease: the consumer's display name
-	consumer  uint64 // lease: the consumer's id
-	lease     uint64 // lease: its id
-	due       int64  // lease: when it ends, ns
-	attempts  uint16
-	lane      protocol.Lane
-	state     pieceState
+	base, end   uint64
+	leasedRange *leasedRange // nil if the messages are ready
+	since       int64        // lease: when it was granted, ns
+	holder      string       // lease: the consumer's display name
+	consumer    uint64       // lease: the consumer's id
+	lease       uint64       // lease: its id
+	due         int64        // lease: when it ends, ns
+	attempts    uint16
+	lane        protocol.Lane
+	state       pieceState
 }
 
 // nextWindow returns the first part of [base, end), within one chunk, that may contain messages in one of the states,
@@ -50,7 +50,7 @@ func (q *Queue) nextWindow(base, end uint64, states pieceState) (uint64, uint64)
 		unknown := i >= uint64(len(q.pages)) || q.pages[i] == nil
 		switch {
 		case !unknown && q.pages[i] == fullPage,
-			unknown && states&stateFresh == 0 && number%pageChunks != 0: // a hold may extend into an empty page's first chunk
+			unknown && states&stateFresh == 0 && number%pageChunks != 0: // a leasedRange may extend into an empty page's first chunk
 			base = (number>>pageShift + 1) << (pageShift + chunkShift)
 		default:
 			_, _, next := clipToChunk(base, end)
@@ -85,7 +85,7 @@ func (q *Queue) piecesIn(base, end uint64, states pieceState) []piece {
 	}
 	if states&stateHeld != 0 {
 		list = appendHeldPieces(list, c, base, end, states)
-		// A hold may begin in the previous chunk, but no earlier.
+		// A leasedRange may begin in the previous chunk, but no earlier.
 		if base>>chunkShift > q.firstChunk {
 			list = appendHeldPieces(list, q.chunkOf(base-chunkSize), base, end, states)
 		}
@@ -117,13 +117,13 @@ func (q *Queue) appendReturnedPieces(list []piece, c *chunk, base, end uint64, s
 	return list
 }
 
-// appendHeldPieces appends the parts within [base, end) of the holds that begin in c and are in one of the states. c
+// appendHeldPieces appends the parts within [base, end) of the leasedRanges that begin in c and are in one of the states. c
 // may be nil.
 func appendHeldPieces(list []piece, c *chunk, base, end uint64, states pieceState) []piece {
 	if c == nil {
 		return list
 	}
-	for h := c.holds; h != nil; h = h.next {
+	for h := c.leasedRanges; h != nil; h = h.next {
 		if states&(stateLease<<h.kind) == 0 {
 			continue
 		}
@@ -135,9 +135,9 @@ func appendHeldPieces(list []piece, c *chunk, base, end uint64, states pieceStat
 }
 
 // piece returns the part [base, end) of h as a piece.
-func (h *hold) piece(base, end uint64) piece {
-	p := piece{base: base, end: end, hold: h, lane: h.lane, attempts: h.attempts, state: stateLease << h.kind}
-	if h.kind == holdLease {
+func (h *leasedRange) piece(base, end uint64) piece {
+	p := piece{base: base, end: end, leasedRange: h, lane: h.lane, attempts: h.attempts, state: stateLease << h.kind}
+	if h.kind == rangeLeased {
 		p.since, p.holder, p.consumer = h.since, h.consumer.holder, h.consumer.id
 		p.lease, p.due = h.id, h.due
 	}
@@ -166,7 +166,7 @@ func (q *Queue) detach(p *piece) {
 		}
 		q.ready -= n
 	default:
-		q.removeRange(p.hold, p.base, p.end)
+		q.removeRange(p.leasedRange, p.base, p.end)
 	}
 }
 
@@ -208,7 +208,7 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 }
 
 // appendItem appends s to rec, merging it into the last item if it continues that item. Items that create a delay or a
-// dying hold are never merged, so that replay creates the same holds.
+// dying leasedRange are never merged, so that replay creates the same leasedRanges.
 func appendItem(rec *protocol.SettleRecord, s *protocol.Settled) {
 	// joins says that items with this verb may be merged.
 	joins := s.Verb == protocol.SettledAcked || s.Verb == protocol.SettledDead || s.Verb == protocol.SettledExpired || s.Verb == protocol.SettledReleased

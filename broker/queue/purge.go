@@ -25,7 +25,7 @@ func (q *Queue) Purge(end uint64, now int64, rec *protocol.SettleRecord) (purged
 			At: uint64(now), Reason: ReasonPurged}
 		switch p.state {
 		case stateLease:
-			s.Lease = p.hold.id
+			s.Lease = p.leasedRange.id
 		case stateDying:
 			s.Verb = protocol.SettledDead
 		}

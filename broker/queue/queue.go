@@ -16,7 +16,7 @@ import (
 // call order, before it reveals any later decision. A SETTLE record may be split, because its items are independent.
 //
 // Bounds: at most Config.MaxInFlight leased messages; 1,024 messages per lease; 10,000 tracked first deliveries;
-// SetKeyMemory; 4,096 tracked ranges of lost leases; MaxHolds. An idle queue takes at
+// SetKeyMemory; 4,096 tracked ranges of lost leases; MaxLeasedRanges. An idle queue takes at
 // most 512 bytes after Shrink.
 type Queue struct {
 	// Mark is the end offset of the dead-letter partition, which the owner keeps current. It is recorded for messages
@@ -27,10 +27,10 @@ type Queue struct {
 	start      uint64
 	generation uint32
 
-	holds   uint32                // number of leases, retry timers and dying ranges
-	bitmaps uint32                // number of bitmaps in chunks
-	share   [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
-	c       Config
+	leasedRanges uint32                // number of leases, retry timers and dying ranges
+	bitmaps      uint32                // number of bitmaps in chunks
+	share        [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
+	c            Config
 
 	// offsets and message counts; retrying includes dying messages
 	end, floor              uint64
@@ -50,11 +50,11 @@ type Queue struct {
 	pages      []*page
 
 	// leased and retrying messages; each container is nil until it is needed
-	sequence          uint64                 // sequence number of the next lease
-	leases            map[uint64]*hold       // by lease id
-	consumers         map[uint64]*consumer   // by id; only those that hold a lease
-	history           map[uint64]failureInfo // by offset; at most maxHistory
-	deadlines, delays *timers                // timers of leases, and of retry delays
+	sequence          uint64                  // sequence number of the next lease
+	leases            map[uint64]*leasedRange // by lease id
+	consumers         map[uint64]*consumer    // by id; only those that hold a lease
+	history           map[uint64]failureInfo  // by offset; at most maxHistory
+	deadlines, delays *timers                 // timers of leases, and of retry delays
 
 	rare    *rare       // allocated on first use; nil = all of it is empty
 	tracker *keyTracker // nil = keys are ignored

@@ -481,11 +481,11 @@ func TestSettleRecordFitsIntoFrame(t *testing.T) {
 	require.Equal(t, uint64(5120), q.Counts().Dead)
 }
 
-func TestLeaseStopsAtMaxHolds(t *testing.T) {
+func TestLeaseStopsAtMaxLeasedRanges(t *testing.T) {
 	q := New(1, 0, wide())
 	q.Extend(10)
 	g := take(q, 1, 1, 0)[0]
-	q.holds = MaxHolds
+	q.leasedRanges = MaxLeasedRanges
 	require.Empty(t, take(q, 1, 1, 0))
 	say(t, q, 1, protocol.SettleAck, g, 0, 0)
 	require.Len(t, take(q, 1, 9, 0), 1)
@@ -599,11 +599,11 @@ func TestResumeLeavesTimeToExtendLease(t *testing.T) {
 	require.EqualValues(t, 63*second, q.Next())
 }
 
-func TestAnAckFreesTheHoldLimit(t *testing.T) {
+func TestAnAckFreesTheLimitOnRanges(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(2)
 	g := take(q, 1, 1, 0)[0]
-	q.holds = MaxHolds
+	q.leasedRanges = MaxLeasedRanges
 	require.Empty(t, take(q, 1, 1, 0))
 	ack := protocol.SettleItem{Verb: protocol.SettleAck, Lease: g.Lease, Base: g.Base, Records: 1}
 	require.NoError(t, q.Settle(1, &ack, 0, new(protocol.SettleRecord)))

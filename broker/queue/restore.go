@@ -11,7 +11,7 @@ import (
 )
 
 // This file decodes what snapshot.go writes. The floor is the oldest unsettled offset, a lane is a priority, a chunk is
-// the state of 4,096 offsets, and a hold is a range of messages that are leased, retrying or dying together.
+// the state of 4,096 offsets, and a leasedRange is a range of messages that are leased, retrying or dying together.
 
 // ErrSnapshot is wrapped by every error of Restore.
 var ErrSnapshot = errors.New("queue: invalid snapshot")
@@ -433,7 +433,7 @@ func (r *restorer) leases() {
 		consumers = append(consumers, k)
 	}
 	for range r.count(10) {
-		h := &hold{kind: holdLease, id: r.number(math.MaxUint64), origin: q.floor + uint64(r.time())}
+		h := &leasedRange{kind: rangeLeased, id: r.number(math.MaxUint64), origin: q.floor + uint64(r.time())}
 		h.size = uint16(r.number(MaxLease))
 		h.base = h.origin + r.number(MaxLease)
 		h.records = uint16(r.number(MaxLease))
@@ -450,7 +450,7 @@ func (r *restorer) leases() {
 		q.leased += uint64(h.left)
 		q.link(h)
 		if q.leases == nil {
-			q.leases = make(map[uint64]*hold)
+			q.leases = make(map[uint64]*leasedRange)
 		}
 		q.leases[h.id] = h
 		q.addDeadline(h, h.deadline)
@@ -465,7 +465,7 @@ func (r *restorer) leases() {
 // gaps decodes the gaps of h, which are the offsets in its range that it no longer contains, and sets h.left. It passes
 // the ranges between the gaps to claim, which checks that they have no other state. It returns false if the snapshot is
 // invalid.
-func (r *restorer) gaps(h *hold) bool {
+func (r *restorer) gaps(h *leasedRange) bool {
 	base := h.base
 	for range r.count(2) {
 		stop := base + r.number(MaxLease)
@@ -490,9 +490,9 @@ func (r *restorer) gaps(h *hold) bool {
 	return r.claim(base, h.end(), h.lane)
 }
 
-// hold decodes the fields that delays and dying ranges have in common.
-func (r *restorer) hold(kind holdKind) *hold {
-	h := &hold{kind: kind, base: r.q.floor + r.number(r.q.end-r.q.floor), records: uint16(r.number(MaxLease))}
+// leasedRange decodes the fields that delays and dying ranges have in common.
+func (r *restorer) leasedRange(kind rangeKind) *leasedRange {
+	h := &leasedRange{kind: kind, base: r.q.floor + r.number(r.q.end-r.q.floor), records: uint16(r.number(MaxLease))}
 	h.origin, h.left = h.base, h.records
 	h.attempts, h.lane = uint16(r.number(math.MaxUint16)), protocol.Lane(r.number(uint64(protocol.Lanes)-1))
 	return h
@@ -503,7 +503,7 @@ func (r *restorer) hold(kind holdKind) *hold {
 // counted from the start of that block.
 func (r *restorer) delays(version byte) {
 	for range r.count(5) {
-		h := r.hold(holdDelay)
+		h := r.leasedRange(rangeRetrying)
 		h.due = r.time()
 		if version >= snapshotGaps && h.end() <= blockOf(h.base)+MaxLease {
 			h.origin = blockOf(h.base)
@@ -523,11 +523,11 @@ func (r *restorer) delays(version byte) {
 func (r *restorer) dying() {
 	q := r.q
 	for range r.count(9) {
-		h := r.hold(holdDying)
+		h := r.leasedRange(rangeDying)
 		if !r.claim(h.base, h.end(), h.lane) {
 			return
 		}
-		d := &dyingEntry{hold: h, lettersEnd: r.number(math.MaxUint64), since: r.time(), firstAttempt: r.byte() != 0}
+		d := &dyingEntry{leasedRange: h, lettersEnd: r.number(math.MaxUint64), since: r.time(), firstAttempt: r.byte() != 0}
 		d.reason, d.holder = r.text(), r.text()
 		q.addDying(d)
 	}

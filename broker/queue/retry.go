@@ -61,7 +61,7 @@ func shiftTime(t, by int64) int64 {
 // expireLease ends a lease whose deadline has passed. Each of its messages counts a failed attempt, and is retried
 // after its backoff or dies; the outcomes are appended to rec. The ranges that will be retried are remembered, so that
 // ReleaseAfter can refund the attempt if the consumer never started them.
-func (q *Queue) expireLease(h *hold, limits LimitReader, now int64, rec *protocol.SettleRecord) {
+func (q *Queue) expireLease(h *leasedRange, limits LimitReader, now int64, rec *protocol.SettleRecord) {
 	own, err := limits.of(h.base, h.end())
 	if err != nil {
 		h.due = addSaturating(now, limitRetry)
@@ -122,17 +122,17 @@ func (q *Queue) Resume(consumer uint64, now int64, rec *protocol.SettleRecord) i
 }
 
 // leasesOf returns the leases of the consumer, oldest first.
-func (q *Queue) leasesOf(consumer uint64) []*hold {
+func (q *Queue) leasesOf(consumer uint64) []*leasedRange {
 	k := q.consumers[consumer]
 	if k == nil {
 		return nil
 	}
-	var list []*hold
+	var list []*leasedRange
 	for _, h := range q.leases {
 		if h.consumer == k {
 			list = append(list, h)
 		}
 	}
-	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(list, func(a, b *leasedRange) int { return cmp.Compare(a.id, b.id) })
 	return list
 }

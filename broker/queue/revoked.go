@@ -20,7 +20,7 @@ type revocations struct {
 
 // revokedLease is the part of a lease that was taken from its consumer.
 type revokedLease struct {
-	timer    hold // has only id, due and deadline
+	timer    leasedRange // has only id, due and deadline
 	consumer uint64
 	keys     []keptKey
 }
@@ -104,7 +104,7 @@ func (r *revocations) leaseOf(lease, consumer uint64, due int64) *revokedLease {
 	if r.leases == nil {
 		r.leases = make(map[uint64]*revokedLease)
 	}
-	l := &revokedLease{timer: hold{id: lease, due: due, deadline: due}, consumer: consumer}
+	l := &revokedLease{timer: leasedRange{id: lease, due: due, deadline: due}, consumer: consumer}
 	r.leases[lease] = l
 	r.timers.add(&r.timers, &l.timer)
 	return l
@@ -202,5 +202,5 @@ func (r revocations) endBy(consumer uint64, latest int64) {
 
 // bytes estimates the memory of the table.
 func (r revocations) bytes() int64 {
-	return int64(len(r.leases))*(holdBytes+entryBytes) + int64(r.keys)*rangeBytes
+	return int64(len(r.leases))*(leasedRangeBytes+entryBytes) + int64(r.keys)*rangeBytes
 }

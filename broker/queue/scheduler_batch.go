@@ -22,7 +22,7 @@ func (q *Queue) grantBatch(g *leaseCall, lane protocol.Lane, most int) bool {
 	}
 	// movable marks a position in s.batch that is filled with the lowest remaining offset of the long lists.
 	const movable = protocol.NoStop
-	most = min(most, protocol.MaxGrants-len(g.rec.Grants), MaxHolds-int(q.holds))
+	most = min(most, protocol.MaxGrants-len(g.rec.Grants), MaxLeasedRanges-int(q.leasedRanges))
 	s.batch, s.movable = s.batch[:0], s.movable[:0]
 	for len(s.batch) < most && q.mayServeNow(g, lane) {
 		l := s.ready[lane][0]

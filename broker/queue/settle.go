@@ -110,7 +110,7 @@ func (q *Queue) LeasedAt(lease uint64) int64 {
 }
 
 // leaseFor validates a settlement by the consumer, and returns the lease that it refers to.
-func (q *Queue) leaseFor(consumer uint64, it *protocol.SettleItem) (*hold, error) {
+func (q *Queue) leaseFor(consumer uint64, it *protocol.SettleItem) (*leasedRange, error) {
 	if err := it.Check(); err != nil {
 		return nil, err
 	}
@@ -347,7 +347,7 @@ func (q *Queue) Bury(base, end uint64, reason string, rec *protocol.SettleRecord
 	return q.sweep(base, end, stateUnsettled, rec, func(p *piece) {
 		s := protocol.Settled{Verb: protocol.SettledDead, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts, Reason: truncateReason(reason)}
 		if p.state == stateLease {
-			s.Lease = p.hold.id
+			s.Lease = p.leasedRange.id
 		}
 		q.detach(p)
 		q.transition(&s, p)

@@ -334,7 +334,7 @@ func (q *Queue) appendLeases(dst []byte) []byte {
 
 // appendGaps writes the offsets within the range of h that it no longer contains: the number of gaps, and for each the
 // length of the held range before it and its own length.
-func (h *hold) appendGaps(dst []byte) []byte {
+func (h *leasedRange) appendGaps(dst []byte) []byte {
 	var runs []byte
 	count := uint64(0)
 	base, end := h.nextRange(h.base, h.end())
@@ -351,20 +351,20 @@ func (h *hold) appendGaps(dst []byte) []byte {
 //
 //	delay: base−floor | records | attempts | lane | due | from version 2: gaps, as those of a lease
 func (q *Queue) appendDelays(dst []byte) []byte {
-	var list []*hold
+	var list []*leasedRange
 	if q.delays != nil {
-		list = slices.SortedFunc(slices.Values(*q.delays), func(a, b *hold) int { return cmp.Compare(a.base, b.base) })
+		list = slices.SortedFunc(slices.Values(*q.delays), func(a, b *leasedRange) int { return cmp.Compare(a.base, b.base) })
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(list)))
 	for _, h := range list {
-		dst = binary.AppendVarint(q.appendHold(dst, h), h.due)
+		dst = binary.AppendVarint(q.appendRange(dst, h), h.due)
 		dst = h.appendGaps(dst)
 	}
 	return dst
 }
 
-// appendHold writes base−floor | records | attempts | lane.
-func (q *Queue) appendHold(dst []byte, h *hold) []byte {
+// appendRange writes base−floor | records | attempts | lane.
+func (q *Queue) appendRange(dst []byte, h *leasedRange) []byte {
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, h.base-q.floor), uint64(h.records))
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(h.attempts)), uint64(h.lane))
 }
@@ -376,7 +376,7 @@ func (q *Queue) appendDying(dst []byte) []byte {
 	count := uint64(0)
 	var list []byte
 	for d := q.oldestDying(); d != nil; d = d.next {
-		list = binary.AppendVarint(binary.AppendUvarint(q.appendHold(list, d.hold), d.lettersEnd), d.since)
+		list = binary.AppendVarint(binary.AppendUvarint(q.appendRange(list, d.leasedRange), d.lettersEnd), d.since)
 		first := byte(0)
 		if d.firstAttempt {
 			first = 1

@@ -58,7 +58,7 @@ func (s flowSite) requireFreed() {
 	for topic := range s.queues {
 		p := s.leaderOf(topic)
 		require.Equal(s, p.PartLog().Visible().Offset, p.PartLog().Start(), topic)
-		require.Nil(s, p.Held(), topic)
+		require.Nil(s, p.RetentionPin(), topic)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestAHandleLastsAsLongAsItsFlow(t *testing.T) {
 				s.requireState(job, protocol.StateDelayed)
 				s.requireThinned("a")
 				s.requireThinned("b")
-				holds := slices.Collect(s.leaderOf("a").Holds())
+				holds := slices.Collect(s.leaderOf("a").Pins())
 				require.Len(s, holds, 1)
 				require.Equal(s, protocol.HeldByFlow, holds[0].By)
 				require.True(s, holds[0].Lasting)

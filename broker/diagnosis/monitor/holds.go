@@ -57,7 +57,7 @@ func (m *Monitor) Notices(to health.Reader) []string {
 func (m *Monitor) localHolds() (holds []health.Hold) {
 	for _, t := range m.options.Broker.Topics() {
 		for _, p := range t.Partitions() {
-			for h := range p.Holds() {
+			for h := range p.Pins() {
 				if h.Lasting {
 					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
 						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow,

@@ -11,14 +11,14 @@ import (
 )
 
 // A pin is the first index of the log that a compaction must leave alone. Dirty bytes are those of sealed segments that
-// were not compacted yet. A hold is a report to operators that a queue or a transaction keeps segments from being
+// were not compacted yet. A pin is a report to operators that a queue or a transaction keeps segments from being
 // compacted.
 
 // Review clears outdated reports when a topic is not, or no longer, compacted by key. Nothing can hold its compaction
 // back then. Its earlier failures are forgotten too, unless another kind of rewrite is due and may still fail.
 func (c *Service) Review(s *catalog.Settings) {
 	if s.Cleanup&protocol.CleanupCompact == 0 {
-		c.held.Store(nil)
+		c.pin.Store(nil)
 		if !c.thinningDue(s) && !c.tracker.PurgeDue(s) && !c.pruningDue(s) && !c.retention.DivisionWanted() {
 			c.forgetFailures()
 		}
@@ -27,7 +27,7 @@ func (c *Service) Review(s *catalog.Settings) {
 
 // Maintain is compaction's part of periodic maintenance, and queues a rewrite if any kind is due. For a topic that is
 // compacted by key, it first makes segments eligible: it seals the active one if messages have waited too long or disk
-// space is short, and moves the checkpoints past the sealed ones. It also records what holds compaction back, for Held.
+// space is short, and moves the checkpoints past the sealed ones. It also records what holds compaction back, for LastPin.
 func (c *Service) Maintain(s *catalog.Settings) error {
 	if c.thinningDue(s) || c.pruningDue(s) {
 		c.Request(false) // queues a compaction, unless one is queued or running
@@ -54,7 +54,7 @@ func (c *Service) Maintain(s *catalog.Settings) error {
 		c.forgetFailures()
 		c.stopCatchingUp()
 	}
-	c.held.Store(c.findHold(s, overdue))
+	c.pin.Store(c.findPin(s, overdue))
 	return nil
 }
 
@@ -144,7 +144,7 @@ func (c *Service) sealDirty() error {
 	if active.Published < minEarlyBytes {
 		return nil
 	}
-	pin, _, err := c.retention.CompactionHolder()
+	pin, _, err := c.retention.CompactionPin()
 	if err != nil {
 		return nil // the damage is reported when the message is delivered
 	}
@@ -163,12 +163,12 @@ func (c *Service) activeSegment() (last storage.SegmentUsage) {
 	return last
 }
 
-// findHold returns the slowest queue or the oldest transaction if it keeps segments from being compacted, so that
-// operators can be told, and otherwise nil. It compares what could be compacted with and without that holder. The hold
+// findPin returns the slowest queue or the oldest transaction if it keeps segments from being compacted, so that
+// operators can be told, and otherwise nil. It compares what could be compacted with and without that pin. The pin
 // counts as lasting only if a compaction would be due without it.
-func (c *Service) findHold(s *catalog.Settings, overdue bool) *retention.Hold {
+func (c *Service) findPin(s *catalog.Settings, overdue bool) *retention.Pin {
 	log := c.partLog.Storage
-	pin, slowest, err := c.retention.CompactionHolder()
+	pin, slowest, err := c.retention.CompactionPin()
 	if err != nil || slowest == nil { // a compaction or a delivery reports the error
 		return nil
 	}
@@ -185,7 +185,7 @@ func (c *Service) findHold(s *catalog.Settings, overdue bool) *retention.Hold {
 	if allDirty <= dirty && !holdsTombstones {
 		return nil
 	}
-	h := c.retention.NewHold(slowest, allSealed-sealed)      // the bytes that only the holder keeps back
-	h.Lasting = h.Lasting && c.dueBefore(s, overdue, unheld) // only a lasting hold becomes a health notice
+	h := c.retention.NewPin(slowest, allSealed-sealed)       // the bytes that only the holder keeps back
+	h.Lasting = h.Lasting && c.dueBefore(s, overdue, unheld) // only a lasting pin becomes a health notice
 	return h
 }

@@ -77,14 +77,14 @@ func (c *Service) explainHold(e *settingrules.CompactionExplanation, sealed bool
 	if sealed {
 		consider(c.retention.FollowersPin(), settingrules.HeldByReplica, "", 0)
 	}
-	pin, hold, err := c.retention.CompactionHolder()
+	pin, cause, err := c.retention.CompactionPin()
 	switch {
 	case err != nil:
 		return err
-	case hold != nil && hold.By.IsTransaction():
-		consider(pin, settingrules.HeldByTransaction, hold.Subscription, hold.Offset)
-	case hold != nil:
-		consider(pin, settingrules.HeldByQueue, hold.Subscription, hold.Offset)
+	case cause != nil && cause.By.IsTransaction():
+		consider(pin, settingrules.HeldByTransaction, cause.Subscription, cause.Offset)
+	case cause != nil:
+		consider(pin, settingrules.HeldByQueue, cause.Subscription, cause.Offset)
 	}
 	if pin, err = c.minLagPin(); err != nil {
 		return err

@@ -35,7 +35,7 @@ type Service struct {
 	host        Host
 
 	runs       CompactionRuns
-	held       atomic.Pointer[retention.Hold]
+	pin        atomic.Pointer[retention.Pin]
 	sealWanted atomic.Bool  // the next compaction seals the active segment first
 	lastPurge  atomic.Int64 // steady time at which requestPurge last acted; 0 = never
 	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
@@ -53,8 +53,8 @@ func (c *Compactor) NewService(log *partlog.Log, s *checkpoint.Saver, r *retenti
 // Request queues a compaction, whatever the settings. With again, one that is running is followed by another.
 func (c *Service) Request(again bool) { c.compactor.want(c, again) }
 
-// Held returns what held back compaction in the last round of maintenance, or nil. It takes no lock.
-func (c *Service) Held() *retention.Hold { return c.held.Load() }
+// LastPin returns what held back compaction in the last round of maintenance, or nil. It takes no lock.
+func (c *Service) LastPin() *retention.Pin { return c.pin.Load() }
 
 // SettingsChanged cancels a running rewrite that the topic's new settings may have made wrong, so that it removes no
 // message which they would keep. A compaction by key goes on if the topic is still compacted. A standalone broker waits

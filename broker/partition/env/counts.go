@@ -75,7 +75,7 @@ func (c *Counts) NoteLimits(met queue.Outcome) {
 			n.Add(1)
 		}
 	}
-	count(queue.MetHoldLimit, &c.HoldLimit)
+	count(queue.MetRangeLimit, &c.HoldLimit)
 	count(queue.MetWaitingLimit, &c.KeyWaitLimit)
 	count(queue.MetMaxInFlight, &c.MaxInFlight)
 	count(queue.MetConsumerInFlight, &c.ConsumerInFlight)

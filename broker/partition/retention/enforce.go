@@ -32,7 +32,7 @@ func limits(s *catalog.Settings) (age time.Duration, size int64) {
 // Review stops reporting that retention is blocked, if the topic no longer has limits.
 func (r *Service) Review(s *catalog.Settings) {
 	if age, size := limits(s); age == 0 && size == 0 {
-		r.reportHolder(nil, 0)
+		r.reportPin(nil, 0)
 		r.keptForQueue.Store(false)
 	}
 }
@@ -80,11 +80,11 @@ func (r *Service) enforce(ctx context.Context, s *catalog.Settings) error {
 // the rest to the next round.
 func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b bounds) error {
 	log := r.partLog.Storage
-	// stuck says that releaseHolds has made no progress. budget limits how many messages this round may expire.
+	// stuck says that releasePins has made no progress. budget limits how many messages this round may expire.
 	for stuck, budget := false, expireRound; ; {
 		end, over := r.overdue(b)
 		if over == 0 {
-			r.reportHolder(nil, 0)
+			r.reportPin(nil, 0)
 			r.keptForQueue.Store(false)
 			r.flows.forget()
 			return nil
@@ -115,7 +115,7 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 			continue
 		case !stuck: // nothing was removed, so try to release what needs the segments
 			stuck = true
-			if needs.unsettled, stuck, err = r.releaseHolds(ctx, needs.end, needs.unsettledPin, needs.unsettled, &budget); err != nil {
+			if needs.unsettled, stuck, err = r.releasePins(ctx, needs.end, needs.unsettledPin, needs.unsettled, &budget); err != nil {
 				return err
 			}
 			if stuck {
@@ -126,7 +126,7 @@ func (r *Service) removeOverdue(ctx context.Context, s *catalog.Settings, b boun
 			}
 		}
 		r.keptForQueue.Store(needs.isForQueue())
-		r.reportHolder(cmp.Or(needs.unsettled, needs.other), over)
+		r.reportPin(cmp.Or(needs.unsettled, needs.other), over)
 		return nil
 	}
 }
@@ -173,10 +173,10 @@ func endOfBookkeeping(log *storage.Log) uint64 {
 // errNotBookkeeping ends the replay of endOfBookkeeping early.
 var errNotBookkeeping = errors.New("the log holds more than bookkeeping")
 
-// releaseHolds takes one step toward freeing the segments up to end. It expires the messages of the queue that h names,
+// releasePins takes one step toward freeing the segments up to end. It expires the messages of the queue that h names,
 // within budget, or else copies delayed messages to the end of the log. It returns what still needs the segments. stuck
 // means that it made no progress.
-func (r *Service) releaseHolds(ctx context.Context, end storage.End, keep uint64, h *protocol.PartitionHold, budget *int) (held *protocol.PartitionHold, stuck bool, err error) {
+func (r *Service) releasePins(ctx context.Context, end storage.End, keep uint64, h *protocol.PartitionHold, budget *int) (held *protocol.PartitionHold, stuck bool, err error) {
 	// A queue that needs only messages from end on is not in the way.
 	if h != nil && h.Offset >= end.Offset {
 		h = nil

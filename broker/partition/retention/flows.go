@@ -29,7 +29,7 @@ const (
 type retainedFlows struct {
 	surveys map[surveyKey]*retainedSurvey
 	left    time.Duration // of surveyTime in this round; the other work of retention does not count
-	open    bool          // the flow of the last hold may be open
+	open    bool          // the flow of the last pin may be open
 	bytes   atomic.Int64  // for the memory budget
 }
 
@@ -43,7 +43,7 @@ type retainedSurvey struct {
 // flowPin is what flows keep from being removed.
 type flowPin struct {
 	offset, index uint64                  // the first of each that is needed, or not checked yet
-	hold          *protocol.PartitionHold // nil if no job is known to be needed
+	cause         *protocol.PartitionHold // nil if no job is known to be needed
 }
 
 // findPin follows the flows of the jobs before end, which the queues with retain have all settled, and returns how far
@@ -69,8 +69,8 @@ func (r *retainedFlows) findPin(ctx context.Context, service *Service, retention
 		first := s.next
 		if len(needed) > 0 {
 			first = needed[0]
-			if h := s.holdAt(first); pin.hold == nil || h.Since < pin.hold.Since {
-				pin.hold, r.open = h, open
+			if h := s.pinAt(first); pin.cause == nil || h.Since < pin.cause.Since {
+				pin.cause, r.open = h, open
 			}
 		}
 		if s.tickets {
@@ -145,8 +145,8 @@ func (s *retainedSurvey) scheduledAt(ticket uint64) (uint64, error) {
 	return f.Header().Timestamp(), nil
 }
 
-// holdAt describes the job or delayed step with that key as the reason for which retention is blocked.
-func (s *retainedSurvey) holdAt(key uint64) *protocol.PartitionHold {
+// pinAt describes the job or delayed step with that key as the reason for which retention is blocked.
+func (s *retainedSurvey) pinAt(key uint64) *protocol.PartitionHold {
 	h := &protocol.PartitionHold{By: protocol.HeldByFlow, Subscription: s.walks.Queue.Name, Offset: key}
 	if s.tickets {
 		h.Delayed = 1

@@ -157,7 +157,7 @@ func (r *Service) Pin(rewrite Rewrite) (uint64, error) {
 	floor, hasQueues := uint64(math.MaxUint64), false
 	for q := range st.Queues() {
 		hasQueues = true
-		if q.holdsCompaction() {
+		if q.pinsCompaction() {
 			floor = min(floor, max(q.OldestNeeded(), r.partLog.Storage.Start()))
 		}
 	}
@@ -173,17 +173,17 @@ func (r *Service) FollowersPin() uint64 {
 	return min(r.partLog.Replication().Replicated(), math.MaxUint64-1) + 1
 }
 
-// holdsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
+// pinsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
 // them go, because in Kafka no reader changes what a topic keeps.
-func (q Queue) holdsCompaction() bool {
+func (q Queue) pinsCompaction() bool {
 	wantsEveryMessage := q.Retains() || q.Machine.KeepsExpired()
 	return wantsEveryMessage || !settingrules.CreatedByShareGroup(q.ShareMark, q.Spec)
 }
 
-// CompactionHolder returns the slowest queue or the oldest transaction, and the index at which that stops compaction by key.
+// CompactionPin returns the slowest queue or the oldest transaction, and the index at which that stops compaction by key.
 // The holder is nil if there is none.
-func (r *Service) CompactionHolder() (pin uint64, holder *protocol.PartitionHold, err error) {
-	pin, holder, err = r.oldestUnsettled(protocol.HeldByCompaction, Queue.holdsCompaction)
+func (r *Service) CompactionPin() (pin uint64, holder *protocol.PartitionHold, err error) {
+	pin, holder, err = r.oldestUnsettled(protocol.HeldByCompaction, Queue.pinsCompaction)
 	if open, transaction := r.tracker.Pin(); transaction != nil && open <= pin { // also if the queue waits for it
 		pin, holder = open, transaction
 		holder.By = protocol.HeldByCompactionTransaction

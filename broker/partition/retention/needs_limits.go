@@ -118,7 +118,7 @@ func (r *Service) spareRetained(ctx context.Context, n *overdueNeeds, b bounds) 
 	if keep > end.Index && stop == end.Offset {
 		return nil
 	}
-	n.other = cmp.Or(h, flows.hold) // a queue that is behind is the more urgent cause
+	n.other = cmp.Or(h, flows.cause) // a queue that is behind is the more urgent cause
 
 	settled, err := r.partLog.Storage.Trim(stop, keep, true) // true = a dry run
 	n.end, _ = r.overdue(b.withoutAge())

@@ -58,7 +58,7 @@ func keepsOutcome(it *protocol.Settled) bool {
 
 // oldestRecentEnd returns the lowest offset before stop of a job that a queue with retain has ended within the
 // retention time, or stop if there is none. Retention keeps that job, so that its status stays readable. The search
-// reads the log, so it is skipped while the job found last time still holds the first segment. r.turn is held.
+// reads the log, so it is skipped while the job found last time still pins the first segment. r.turn is held.
 func (r *Service) oldestRecentEnd(ctx context.Context, retention time.Duration, stop uint64) (uint64, error) {
 	log := r.partLog.Storage
 	// The job that the last search found is still in the log, still recent, and its queue still retains it.

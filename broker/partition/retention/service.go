@@ -1,9 +1,9 @@
-// Package retention removes the segments that exceed a topic's age or size limit, unless something holds them, and those
+// Package retention removes the segments that exceed a topic's age or size limit, unless something pins them, and those
 // that an operator trims. It also tells every rewrite what the partition must keep; see needs.go.
 //
-// Delayed messages are relocated. A subscription with retain, which is the default, holds its unsettled messages against
+// Delayed messages are relocated. A subscription with retain, which is the default, pins its unsettled messages against
 // the age limit, and also the jobs that it has ended within that limit, or whose flows go on. Under the interest policy
-// unsettled messages hold their segments against both limits. Otherwise they expire, and become dead letters first if the
+// unsettled messages pin their segments against both limits. Otherwise they expire, and become dead letters first if the
 // subscription asks for that.
 //
 // A pin is the first index of the log that must stay. Thinning rewrites the segments that are past retention with only
@@ -121,7 +121,7 @@ type Service struct {
 	host        Host
 
 	TrimPending atomic.Bool // the segments of the last TRIM record may still exist
-	held        atomic.Pointer[Hold]
+	pin         atomic.Pointer[Pin]
 
 	keptForQueue atomic.Bool
 	thinnedOut   atomic.Uint64 // the end of the last thinning, less the messages that it has kept

@@ -101,7 +101,7 @@ func queuesByBacklog(ctx context.Context, cl *client.Client) (list []TopQueue, c
 				return nil, false, nil, err
 			}
 			if held == nil {
-				found, _ := manage.HeldByTransactions(ctx, raw.Of(cl), topic, s.Spec.Name) // the other counts are worth showing without it
+				found, _ := manage.PinnedByTransactions(ctx, raw.Of(cl), topic, s.Spec.Name) // the other counts are worth showing without it
 				held = &found
 			}
 			n := s.Counts

@@ -100,7 +100,7 @@ func Peek(ctx context.Context, c *cli.Call, cl *client.Client, o *PeekOptions) e
 // noteHeld tells the user if the queue has messages that peek could not list, because they wait behind an open
 // transaction. The list is valid without the note, so an error only omits it.
 func noteHeld(ctx context.Context, c *cli.Call, cl *client.Client, queue string) {
-	held, err := manage.HeldByTransactions(ctx, raw.Of(cl), c.Args[0], queue)
+	held, err := manage.PinnedByTransactions(ctx, raw.Of(cl), c.Args[0], queue)
 	if err == nil && held.Messages > 0 {
 		c.Alert("Not shown: %s.", held)
 	}

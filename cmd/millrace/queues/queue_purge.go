@@ -60,7 +60,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 		if err != nil {
 			return err
 		}
-		held, _ := manage.HeldByTransactions(ctx, raw.Of(cl), topic, name) // an error would hide the purge
+		held, _ := manage.PinnedByTransactions(ctx, raw.Of(cl), topic, name) // an error would hide the purge
 		facts, warnings = purgeFacts{Topic: topic, Subscription: name, Purged: purged, Held: held.Messages}, nil
 		if held.Messages > 0 {
 			warnings = append(warnings, manage.NotPurged(held))

@@ -31,8 +31,8 @@ func (tr *Tracker) oldestTransaction() (oldest txnstate.Open, found bool) {
 }
 
 // Pin is the first index that retention and compaction must leave alone, because the outcome of the messages
-// after it is not known yet. hold is nil if there is no such transaction.
-func (tr *Tracker) Pin() (pin uint64, hold *protocol.PartitionHold) {
+// after it is not known yet. cause is nil if there is no such transaction.
+func (tr *Tracker) Pin() (pin uint64, cause *protocol.PartitionHold) {
 	pin = tr.log.Storage.Written().Index + 1 // first, so that a transaction which begins meanwhile is behind it
 	t, found := tr.oldestTransaction()
 	if !found {

@@ -9,25 +9,25 @@ import (
 // MaxLease limits the messages of one lease, and therefore of one retry timer.
 const MaxLease = 1024
 
-// MaxHolds limits a queue's leases, retry timers and dying ranges together. At the limit, nothing is leased until
+// MaxLeasedRanges limits a queue's leases, retry timers and dying ranges together. At the limit, nothing is leased until
 // one of them ends. Retrying messages share timers, so there can be far more of them.
-const MaxHolds = 1_000_000
+const MaxLeasedRanges = 1_000_000
 
-// holdKind says why the messages of a hold are not ready. The order matches stateLease, stateDelay and stateDying.
-type holdKind uint8
+// rangeKind says why the messages of a leasedRange are not ready. The order matches stateLease, stateDelay and stateDying.
+type rangeKind uint8
 
 const (
-	holdLease holdKind = iota // leased to a consumer
-	holdDelay                 // waiting for a retry delay to end
-	holdDying                 // waiting for their dead letters to become durable
+	rangeLeased   rangeKind = iota // leased to a consumer
+	rangeRetrying                  // waiting for a retry delay to end
+	rangeDying                     // waiting for their dead letters to become durable
 )
 
-// hold is a range of at most MaxLease messages that are leased, retrying or dying together. One object and one timer
+// leasedRange is a range of at most MaxLease messages that are leased, retrying or dying together. One object and one timer
 // for the whole range keep the cost per message low. It is linked into the list of the chunk that contains base.
 //
-// When messages leave its middle, a lease records a gap, and so does a shared delay that already has gaps. Other holds
+// When messages leave its middle, a lease records a gap, and so does a shared delay that already has gaps. Other leasedRanges
 // are split in two.
-type hold struct {
+type leasedRange struct {
 	base       uint64 // first message that is still held
 	due        int64  // lease, delay: when the timer fires, ns
 	id         uint64 // lease: its id
@@ -37,25 +37,25 @@ type hold struct {
 	consumer   *consumer
 	gaps       *gaps
 	dying      *dyingEntry
-	prev, next *hold
+	prev, next *leasedRange
 	position   int32  // index in the timer heap
 	records    uint16 // length of the range from base to the last message still held, including gaps
 	left       uint16 // number of messages still held
 	size       uint16 // lease: number of messages granted
 	attempts   uint16 // deliveries so far, this lease included
 	lane       protocol.Lane
-	kind       holdKind
+	kind       rangeKind
 }
 
-func (h *hold) end() uint64 { return h.base + uint64(h.records) }
+func (h *leasedRange) end() uint64 { return h.base + uint64(h.records) }
 
-// gaps has one bit per offset, counted from hold.origin. A set bit marks a message that the hold does not contain.
+// gaps has one bit per offset, counted from leasedRange.origin. A set bit marks a message that the leasedRange does not contain.
 type gaps [MaxLease / 64]uint64
 
 func (g *gaps) has(i uint64) bool { return g[i/64]>>(i%64)&1 != 0 }
 
 // nextRange returns the first contiguous range in [base, end) that h still holds. The range is empty if there is none.
-func (h *hold) nextRange(base, end uint64) (uint64, uint64) {
+func (h *leasedRange) nextRange(base, end uint64) (uint64, uint64) {
 	base, end = max(base, h.base), min(end, h.end())
 	if h.gaps == nil || base >= end {
 		return base, max(base, end)
@@ -71,7 +71,7 @@ func (h *hold) nextRange(base, end uint64) (uint64, uint64) {
 }
 
 // has reports whether h still holds all of [base, end).
-func (h *hold) has(base, end uint64) bool {
+func (h *leasedRange) has(base, end uint64) bool {
 	if base < h.base || end > h.end() || base >= end {
 		return false
 	}
@@ -86,25 +86,25 @@ type consumer struct {
 	held   int    // number of messages leased
 }
 
-// link adds a new hold to the list of the chunk in which it begins, so that piecesIn can find it by offset. It also
-// counts the hold toward MaxHolds.
-func (q *Queue) link(h *hold) {
-	q.holds++
+// link adds a new leasedRange to the list of the chunk in which it begins, so that piecesIn can find it by offset. It also
+// counts the leasedRange toward MaxLeasedRanges.
+func (q *Queue) link(h *leasedRange) {
+	q.leasedRanges++
 	c := q.makeChunk(h.base)
-	h.next = c.holds
+	h.next = c.leasedRanges
 	if h.next != nil {
 		h.next.prev = h
 	}
-	c.holds = h
+	c.leasedRanges = h
 }
 
 // unlink is the reverse of link.
-func (q *Queue) unlink(h *hold) {
-	q.holds--
+func (q *Queue) unlink(h *leasedRange) {
+	q.leasedRanges--
 	if h.prev != nil {
 		h.prev.next = h.next
 	} else {
-		q.chunkOf(h.base).holds = h.next
+		q.chunkOf(h.base).leasedRanges = h.next
 	}
 	if h.next != nil {
 		h.next.prev = h.prev
@@ -112,9 +112,9 @@ func (q *Queue) unlink(h *hold) {
 	h.prev, h.next = nil, nil
 }
 
-// rebase moves the start of h forward to base, after the messages before it have left. A hold is listed under the chunk
+// rebase moves the start of h forward to base, after the messages before it have left. A leasedRange is listed under the chunk
 // in which it begins, so it is relinked if base lies in another chunk.
-func (q *Queue) rebase(h *hold, base uint64) {
+func (q *Queue) rebase(h *leasedRange, base uint64) {
 	moved := base - h.base
 	if base>>chunkShift == h.base>>chunkShift {
 		h.base = base
@@ -128,15 +128,15 @@ func (q *Queue) rebase(h *hold, base uint64) {
 
 // removeRange takes the messages [base, end) out of h, which must contain all of them, and out of the queue's leased or
 // retrying count. A range at either end shortens h. A range in the middle becomes a gap in a lease, which must keep its
-// one id, and usually splits another hold in two. If h becomes empty it is freed, and the caller must not use it again.
-func (q *Queue) removeRange(h *hold, base, end uint64) {
+// one id, and usually splits another leasedRange in two. If h becomes empty it is freed, and the caller must not use it again.
+func (q *Queue) removeRange(h *leasedRange, base, end uint64) {
 	n := end - base
 	h.left -= uint16(n)
 	switch h.kind {
-	case holdLease:
+	case rangeLeased:
 		q.leased -= n
 		h.consumer.held -= int(n)
-	case holdDying:
+	case rangeDying:
 		q.retrying -= n
 		q.rare.dying -= n
 	default:
@@ -144,7 +144,7 @@ func (q *Queue) removeRange(h *hold, base, end uint64) {
 	}
 	switch {
 	case h.left == 0:
-		q.freeHold(h)
+		q.freeRange(h)
 	// The range is the front of h, which then begins at its next message.
 	case base == h.base:
 		b, _ := h.nextRange(end, h.end())
@@ -155,7 +155,7 @@ func (q *Queue) removeRange(h *hold, base, end uint64) {
 			base--
 		}
 		h.records = uint16(base - h.base)
-	case h.kind == holdLease || h.gaps != nil:
+	case h.kind == rangeLeased || h.gaps != nil:
 		q.markGap(h, base, end)
 	default:
 		q.split(h, base, end)
@@ -164,7 +164,7 @@ func (q *Queue) removeRange(h *hold, base, end uint64) {
 
 // markGap records that h does not contain the offsets [base, end), although they lie within its range. The range may be
 // empty. The bitmap of gaps is allocated for the first one.
-func (q *Queue) markGap(h *hold, base, end uint64) {
+func (q *Queue) markGap(h *leasedRange, base, end uint64) {
 	if base < end && h.gaps == nil {
 		h.gaps = takeSpare(&q.spares().gaps)
 	}
@@ -174,21 +174,21 @@ func (q *Queue) markGap(h *hold, base, end uint64) {
 	}
 }
 
-// split removes [base, end) from the middle of a delay or dying hold without gaps. h keeps the messages below base, and
-// a new hold takes those from end on.
-func (q *Queue) split(h *hold, base, end uint64) {
-	rest := takeSpare(&q.spares().holds)
-	*rest = hold{base: end, origin: end, due: h.due, attempts: h.attempts, lane: h.lane, kind: h.kind,
+// split removes [base, end) from the middle of a delay or dying leasedRange without gaps. h keeps the messages below base, and
+// a new leasedRange takes those from end on.
+func (q *Queue) split(h *leasedRange, base, end uint64) {
+	rest := takeSpare(&q.spares().leasedRanges)
+	*rest = leasedRange{base: end, origin: end, due: h.due, attempts: h.attempts, lane: h.lane, kind: h.kind,
 		records: uint16(h.end() - end), left: uint16(h.end() - end)}
 	h.records = uint16(base - h.base)
 	h.left = h.records
 	q.link(rest)
-	if h.kind == holdDelay {
+	if h.kind == rangeRetrying {
 		q.delays.add(&q.delays, rest)
 		return
 	}
 	d := *h.dying
-	d.hold, rest.dying = rest, &d
+	d.leasedRange, rest.dying = rest, &d
 	d.prev, d.next = h.dying, h.dying.next
 	h.dying.next = &d
 	if d.next != nil {
@@ -198,26 +198,26 @@ func (q *Queue) split(h *hold, base, end uint64) {
 	}
 }
 
-// freeHold is called when the last message has left h. It removes h from its chunk and from the timers or the list of
+// freeRange is called when the last message has left h. It removes h from its chunk and from the timers or the list of
 // its kind, and recycles it. After a lease, the consumer is forgotten too if it holds nothing else.
-func (q *Queue) freeHold(h *hold) {
+func (q *Queue) freeRange(h *leasedRange) {
 	q.unlink(h)
 	switch h.kind {
-	case holdLease:
+	case rangeLeased:
 		q.deadlines.remove(h)
 		delete(q.leases, h.id)
 		q.dropIfIdle(h.consumer)
-	case holdDelay:
+	case rangeRetrying:
 		q.delays.remove(h)
-	case holdDying:
+	case rangeDying:
 		q.unlinkDying(h.dying)
 	}
 	if h.gaps != nil {
 		*h.gaps = gaps{}
 		keepSpare(&q.spares().gaps, h.gaps)
 	}
-	*h = hold{}
-	keepSpare(&q.spares().holds, h)
+	*h = leasedRange{}
+	keepSpare(&q.spares().leasedRanges, h)
 }
 
 // ensureConsumer returns the consumer with the id, and creates it if necessary.
@@ -244,9 +244,9 @@ func (q *Queue) dropIfIdle(k *consumer) {
 	keepSpare(&q.spares().consumers, k)
 }
 
-// timers is a binary min-heap of holds, ordered by due and then by origin. Each hold stores its index in position. A
+// timers is a binary min-heap of leasedRanges, ordered by due and then by origin. Each leasedRange stores its index in position. A
 // nil heap is empty.
-type timers []*hold
+type timers []*leasedRange
 
 // next returns when the earliest timer is due, or math.MaxInt64 if there is none.
 func (t *timers) next() int64 {
@@ -261,7 +261,7 @@ func (t *timers) anyDue(now int64) bool { return t != nil && len(*t) > 0 && (*t)
 
 // add inserts h. owner is the field that points to t; if t is nil, add allocates a heap and stores it there. An idle
 // queue then needs only a nil pointer.
-func (t *timers) add(owner **timers, h *hold) {
+func (t *timers) add(owner **timers, h *leasedRange) {
 	if t == nil {
 		t = new(timers)
 		*owner = t
@@ -272,7 +272,7 @@ func (t *timers) add(owner **timers, h *hold) {
 }
 
 // remove takes h out of the heap. The last element fills its slot, and is then moved to its proper position.
-func (t *timers) remove(h *hold) {
+func (t *timers) remove(h *leasedRange) {
 	i, last := int(h.position), len(*t)-1
 	(*t)[i] = (*t)[last]
 	(*t)[i].position = int32(i)
@@ -284,7 +284,7 @@ func (t *timers) remove(h *hold) {
 }
 
 // fix restores the heap order after h.due has changed.
-func (t *timers) fix(h *hold) {
+func (t *timers) fix(h *leasedRange) {
 	t.up(int(h.position))
 	t.down(int(h.position))
 }
