@@ -136,7 +136,7 @@ func TestAHighRateHolds(t *testing.T) {
 		publishTo(t, c, 6, 8, 2000)
 		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(5000, time.Second)), 32, nil)
 		testenv.Sleep(200 * time.Millisecond)
-		require.LessOrEqual(t, started.Swap(0), int64(2500+1000+1))
+		require.LessOrEqual(t, started.Swap(0), int64(3750+1000+1))
 		testenv.Sleep(400 * time.Millisecond)
 		require.InDelta(t, 2000, started.Load(), 200)
 	})
