@@ -93,8 +93,8 @@ func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Mess
 	}
 }
 
-// AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
-// UTF-8 text of at most MaxResultBytes; otherwise nothing is acked.
+// AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result may be
+// any bytes. With more than MaxResultBytes of them, nothing is acked.
 func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 	reason, err := protocol.ResultReason(result)
 	if len(result) > protocol.MaxResult {

@@ -1,7 +1,5 @@
 package protocol
 
-import "unicode/utf8"
-
 // In a client's HELLO, these features make a broker of 0.10.0 or earlier show some settings to a client without
 // FeatureTaggedFields. Later brokers show all settings to every client.
 const (
@@ -19,7 +17,7 @@ const (
 
 // ResultReason returns the reason of an ack with a result. An empty result is none.
 //
-// Errors: TooLarge beyond MaxResult; BadRequest unless the result is UTF-8.
+// Errors: TooLarge beyond MaxResult.
 func ResultReason(result string) (string, error) {
 	switch {
 	case result == "":
@@ -27,8 +25,6 @@ func ResultReason(result string) (string, error) {
 	case len(result) > MaxResult:
 		return "", &Error{Code: TooLarge, Detail: "bytes of a job's result", Actual: uint64(len(result)), Limit: MaxResult, Setting: "result",
 			Hint: "store it elsewhere, and return a reference"}
-	case !utf8.ValidString(result):
-		return "", &Error{Code: BadRequest, Detail: "a job's result must be UTF-8 text", Setting: "result", Hint: "encode it, for example in base64"}
 	}
 	return ResultPrefix + result, nil
 }

@@ -49,18 +49,30 @@ var (
 	queueReader  = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
 	queueSettler = need{what: queueReader.what, rights: queueReader.rights, settles: true}
 
+	// A caller can look up its own calls without the right to read the topic.
+	queueCaller   = need{what: topicWriter.what, rights: append(slices.Clip(topicWriter.rights), neededRight{protocol.RightDescribe, access.ResourceGroup, pathValue("queue")})}
+	queueAsker    = queueCaller.or(need{rights: slices.Concat(topicWriter.rights, topicReader.rights)})
+	jobReader     = onTopic(protocol.OpJobLookup).or(queueCaller)
+	someJobReader = onSomeTopic(protocol.OpJobLookup).or(need{rights: append(slices.Clip(someWriter.rights), neededRight{protocol.RightDescribe, access.ResourceGroup, nil})})
+
 	// Running a schedule reads its message and publishes that.
 	cronRunner = need{what: topicWriter.what, rights: slices.Concat(topicReader.rights, topicWriter.rights)}
 
 	// A complete declaration that changes nothing only describes the topic.
 	topicAlterer  = onTopic(protocol.OpTopicAlter)
-	topicDeclarer = need{what: topicAlterer.what, rights: topicAlterer.rights, orElse: new(onTopic(protocol.OpTopicDescribe))}
+	topicDeclarer = topicAlterer.or(onTopic(protocol.OpTopicDescribe))
 
 	// Every route for dead letters first describes the default dead-letter topic.
 	onDeadLetters = needOf(protocol.OpTopicDescribe, access.ResourceTopic, func(r *http.Request) string {
 		return strings.TrimSuffix(r.PathValue("topic"), protocol.DeadLetterSuffix) + protocol.DeadLetterSuffix
 	})
 )
+
+// or returns n that also admits a user who has what other requires.
+func (n need) or(other need) need {
+	n.orElse = &other
+	return n
+}
 
 // needOf requires the right that the table of opcodes gives for op.
 func needOf(op protocol.Opcode, on access.Resource, name func(*http.Request) string) need {

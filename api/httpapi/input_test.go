@@ -32,7 +32,7 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 			a.do(line+"?surplus=1").problem(400, "BAD_REQUEST", `"surplus"`)
 			if line == postBatch {
 				require.Contains(t, a.do(line, `{"value":1,"surplus":true}`).get("results.0.error.detail"), `"surplus"`)
-			} else if line != "POST /v1/topics/t/messages" {
+			} else if line != "POST /v1/topics/t/messages" && line != "POST"+q+"/ask" { // their body is a message
 				a.do(line, `{"surplus":true}`).problem(400, "BAD_REQUEST", `"surplus"`)
 			}
 		}

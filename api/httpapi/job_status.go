@@ -2,7 +2,9 @@ package httpapi
 
 import (
 	"cmp"
+	"encoding/base64"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
@@ -103,24 +105,25 @@ func summarizeError(text string) errorSummary {
 }
 
 type jobStatus struct {
-	Topic       string  `json:"topic"`
-	TopicID     id      `json:"topic_id" doc:"Differs after the topic is deleted and created again."`
-	Queue       string  `json:"queue"`
-	Partition   uint32  `json:"partition"`
-	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled then."`
-	Ticket      uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
-	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it was filtered, or it has ended and compaction has removed the outcome."`
-	Ended       bool    `json:"ended" doc:"The queue will not deliver it again."`
-	Filtered    bool    `json:"filtered,omitzero" doc:"It is settled because it did not match the queue's filter, and has not run."`
-	Attempts    uint16  `json:"attempts" doc:"Deliveries that counted, including a running one."`
-	Error       string  `json:"error,omitzero" doc:"Of the last failed attempt, or why it is dead or expired; cut to 256 bytes."`
-	NextAttempt instant `json:"next_attempt,omitzero" doc:"While it is delayed or retrying."`
-	Holder      string  `json:"holder,omitzero" doc:"The worker, while it is leased."`
-	LeaseUntil  instant `json:"lease_until,omitzero"`
-	EndedAt     instant `json:"ended_at,omitzero"`
-	Result      string  `json:"result,omitzero" doc:"What its ack carried."`
-	ResultError string  `json:"result_error,omitzero" doc:"Why its result is missing, such as that it was too large."`
-	RedrivenTo  string  `json:"redriven_to,omitzero" doc:"Of a dead job, in getJob without wait: the address of the job that a redrive made of it."`
+	Topic        string  `json:"topic"`
+	TopicID      id      `json:"topic_id" doc:"Differs after the topic is deleted and created again."`
+	Queue        string  `json:"queue"`
+	Partition    uint32  `json:"partition"`
+	Offset       *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled then."`
+	Ticket       uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
+	State        string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it was filtered, or it has ended and compaction has removed the outcome."`
+	Ended        bool    `json:"ended" doc:"The queue will not deliver it again."`
+	Filtered     bool    `json:"filtered,omitzero" doc:"It is settled because it did not match the queue's filter, and has not run."`
+	Attempts     uint16  `json:"attempts" doc:"Deliveries that counted, including a running one."`
+	Error        string  `json:"error,omitzero" doc:"Of the last failed attempt, or why it is dead or expired; cut to 256 bytes."`
+	NextAttempt  instant `json:"next_attempt,omitzero" doc:"While it is delayed or retrying."`
+	Holder       string  `json:"holder,omitzero" doc:"The worker, while it is leased."`
+	LeaseUntil   instant `json:"lease_until,omitzero"`
+	EndedAt      instant `json:"ended_at,omitzero"`
+	Result       string  `json:"result,omitzero" doc:"What its ack carried, if that is UTF-8."`
+	ResultBase64 string  `json:"result_base64,omitzero" doc:"In place of result, if that is not UTF-8."`
+	ResultError  string  `json:"result_error,omitzero" doc:"Why its result is missing, such as that it was too large."`
+	RedrivenTo   string  `json:"redriven_to,omitzero" doc:"Of a dead job, in getJob without wait: the address of the job that a redrive made of it."`
 
 	SupersededBy uint64 `json:"superseded_by,omitzero" doc:"Of an expired job in a queue with latest: the offset of the job that replaced it. A wait answers for that job."`
 
@@ -160,6 +163,9 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 		LeaseUntil: instantOf(s.LeaseUntil), EndedAt: instantOf(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
 		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type, Filtered: s.Filtered}
 	out.errorSummary = summarizeError(s.Error)
+	if !utf8.ValidString(s.Result) {
+		out.Result, out.ResultBase64 = "", base64.StdEncoding.EncodeToString([]byte(s.Result))
+	}
 	if next := s.ContinuedBy; next.Topic != "" {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
 	}

@@ -11,7 +11,10 @@ func jobRoutes() []*route {
 		rule     = " Leased and settled messages are left alone, so repeating the request loses and duplicates nothing."
 	)
 	return tagged("queues",
-		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobLookup),
+		newRoute("POST /v1/topics/{topic}/queues/{queue}/ask", "ask", queueAsker,
+			"Ask a worker, and wait for its answer\nThe body becomes a job, and the response is its result. A failure gets 424 with the code CALL_FAILED, and leaves no dead letter. "+
+				"Without an answer in time, the status is 504.", withSession(ask), rawBody, describedBy(describeAsk)),
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", jobReader,
 			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
 		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
 			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
@@ -25,7 +28,7 @@ func jobRoutes() []*route {
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/finished", "listFinishedJobs", onQueue(protocol.OpPeek, protocol.RightRead),
 			"List finished jobs with their results\nThe partitions share the limit. A page ends after 100,000 messages, 64 MiB or 2 s, so it can be empty and still have next. "+
 				"While a long backlog is being worked off, the newest jobs may be missing. It also needs the right describe.", withPartial(listFinishedJobs)),
-		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobLookup),
+		newRoute("POST /v1/jobs/wait", "waitForJobs", someJobReader,
 			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob, but id is always a message ID.",
 			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),
 		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),

@@ -210,6 +210,11 @@ func publish(x *exchange, s *session, in *publishInput) (published, error) {
 		}
 		return p.store(x, s, messages)
 	}
+	return p.storeBody(x, s)
+}
+
+// storeBody stores the body of the request as one message.
+func (p *publication) storeBody(x *exchange, s *session) (_ published, err error) {
 	m := p.defaults
 	// Every topic accepts this size, so a shorter body needs no lookup of max_message_bytes.
 	limit := int64(1 << 10)

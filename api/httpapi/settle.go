@@ -34,10 +34,11 @@ type nackInput struct {
 
 type ackInput struct {
 	settleInput
-	Result  string    `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1 MiB. With a longer one, nothing is acked. One of more than 1,000 bytes takes one receipt."`
-	Then    rawSteps  `json:"then" long:"yes" doc:"With one receipt: 1 to 10,000 successors, which are stored exactly once with the ack. The job's handle follows the last."`
-	Batch   *jobBatch `json:"batch" long:"yes" doc:"With one receipt: parts and a callback, which are stored exactly once with the ack. The job's handle follows the callback."`
-	Publish rawSteps  `json:"publish" long:"yes" doc:"With one receipt: up to 10,000 events, which are stored exactly once with the ack. They reach every queue that wants them, and name no queue."`
+	Result       string    `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1 MiB. With a longer one, nothing is acked. One of more than 1,000 bytes takes one receipt."`
+	ResultBase64 encoded   `json:"result_base64" long:"yes" doc:"In place of result: any bytes, in base64."`
+	Then         rawSteps  `json:"then" long:"yes" doc:"With one receipt: 1 to 10,000 successors, which are stored exactly once with the ack. The job's handle follows the last."`
+	Batch        *jobBatch `json:"batch" long:"yes" doc:"With one receipt: parts and a callback, which are stored exactly once with the ack. The job's handle follows the callback."`
+	Publish      rawSteps  `json:"publish" long:"yes" doc:"With one receipt: up to 10,000 events, which are stored exactly once with the ack. They reach every queue that wants them, and name no queue."`
 }
 
 type snoozeInput struct {
@@ -62,14 +63,17 @@ func (s settled) failures() int { return s.Failed }
 // ack acks the receipts. Successors, a batch, events and a large result are stored in a transaction with the ack, which
 // takes only one receipt.
 func ack(x *exchange, s *session, in *ackInput) (settled, error) {
-	if err := flow.CheckResult(in.Result); err != nil {
+	each := settlement{Action: "ack", Result: in.Result, ResultBase64: in.ResultBase64, Then: in.Then, Batch: in.Batch, Publish: in.Publish}
+	if err := each.decodeResult(); err != nil {
 		return settled{}, err
 	}
-	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch, Publish: in.Publish}
+	if err := flow.CheckResult(each.Result); err != nil {
+		return settled{}, err
+	}
 	switch several := len(in.Receipts) > 1; {
-	case several && len(in.Result) > protocol.MaxResult:
+	case several && len(each.Result) > protocol.MaxResult:
 		return settled{}, &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a job's result (a larger one takes one receipt)",
-			Actual: uint64(len(in.Result)), Limit: protocol.MaxResult, Setting: "result"}
+			Actual: uint64(len(each.Result)), Limit: protocol.MaxResult, Setting: "result"}
 	case several && in.Publish != nil:
 		return settled{}, badRequest(`"publish" takes one receipt`)
 	case several && each.needsTransaction():

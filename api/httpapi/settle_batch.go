@@ -24,24 +24,37 @@ type settleBatchInput struct {
 
 // settlement says what to do with one leased message.
 type settlement struct {
-	Receipt     string    `json:"receipt"`
-	Action      string    `json:"action" enum:"ack,nack,snooze,dead,release,extend"`
-	Result      string    `json:"result,omitzero" doc:"With ack. If it has more than 1 MiB, the job is acked with a result_error instead."`
-	ResultError string    `json:"result_error,omitzero" doc:"With ack, instead of result: why the result is missing; cut to 256 bytes."`
-	Reason      string    `json:"reason,omitzero" doc:"With nack, snooze and dead; cut to 1,024 bytes."`
-	Delay       *duration `json:"delay,omitzero" doc:"With snooze, which requires it, and nack: until the next delivery, at most 49d."`
-	Visibility  duration  `json:"visibility,omitzero" doc:"With extend: the new length of the lease from now, at most 12h."`
-	Reclaim     bool      `json:"reclaim,omitzero" doc:"Take the job back if its lease has run out and no other worker has taken it. Repeat it in all later items for this receipt."`
-	Then        rawSteps  `json:"then,omitzero" doc:"With ack: 1 to 10,000 successors, which are stored exactly once with it. The job's handle follows the last."`
-	Batch       *jobBatch `json:"batch,omitzero" doc:"With ack: parts and a callback, which are stored exactly once with it. The job's handle follows the callback."`
-	Publish     rawSteps  `json:"publish,omitzero" doc:"With ack: up to 10,000 events, which are stored exactly once with it. They reach every queue that wants them, and name no queue."`
-	Progress    string    `json:"progress,omitzero" doc:"With extend: text that the job's status shows until this attempt ends; cut to 256 bytes."`
+	Receipt      string    `json:"receipt"`
+	Action       string    `json:"action" enum:"ack,nack,snooze,dead,release,extend"`
+	Result       string    `json:"result,omitzero" doc:"With ack. If it has more than 1 MiB, the job is acked with a result_error instead."`
+	ResultBase64 encoded   `json:"result_base64,omitzero" doc:"In place of result: any bytes, in base64."`
+	ResultError  string    `json:"result_error,omitzero" doc:"With ack, instead of result: why the result is missing; cut to 256 bytes."`
+	Reason       string    `json:"reason,omitzero" doc:"With nack, snooze and dead; cut to 1,024 bytes."`
+	Delay        *duration `json:"delay,omitzero" doc:"With snooze, which requires it, and nack: until the next delivery, at most 49d."`
+	Visibility   duration  `json:"visibility,omitzero" doc:"With extend: the new length of the lease from now, at most 12h."`
+	Reclaim      bool      `json:"reclaim,omitzero" doc:"Take the job back if its lease has run out and no other worker has taken it. Repeat it in all later items for this receipt."`
+	Then         rawSteps  `json:"then,omitzero" doc:"With ack: 1 to 10,000 successors, which are stored exactly once with it. The job's handle follows the last."`
+	Batch        *jobBatch `json:"batch,omitzero" doc:"With ack: parts and a callback, which are stored exactly once with it. The job's handle follows the callback."`
+	Publish      rawSteps  `json:"publish,omitzero" doc:"With ack: up to 10,000 events, which are stored exactly once with it. They reach every queue that wants them, and name no queue."`
+	Progress     string    `json:"progress,omitzero" doc:"With extend: text that the job's status shows until this attempt ends; cut to 256 bytes."`
 }
 
 var settlementDecoder = newObjectDecoder[settlement]()
 
 var settleVerbs = map[string]protocol.SettleVerb{"ack": protocol.SettleAck, "nack": protocol.SettleNack, "snooze": protocol.SettleSnooze,
 	"dead": protocol.SettleDead, "release": protocol.SettleRelease, "extend": protocol.SettleExtend}
+
+// decodeResult moves a result that was given in base64 to Result.
+func (s *settlement) decodeResult() error {
+	if s.ResultBase64 == nil {
+		return nil
+	}
+	if s.Result != "" {
+		return badRequest(`give either "result" or "result_base64"`)
+	}
+	s.Result, s.ResultBase64 = string(s.ResultBase64), nil
+	return nil
+}
 
 // check refuses the fields that the action would ignore.
 func (s *settlement) check(verb protocol.SettleVerb) error {
@@ -203,6 +216,9 @@ func (in *settleBatchInput) settle(ctx context.Context, x *exchange, s *session,
 // parse decodes one item into one, and returns its receipt and the SETTLE item for it.
 func (in *settleBatchInput) parse(text []byte, one *settlement) (r lease.Receipt, it protocol.SettleItem, err error) {
 	if _, err := settlementDecoder.decode(text, one); err != nil {
+		return r, it, err
+	}
+	if err := one.decodeResult(); err != nil {
 		return r, it, err
 	}
 	r, ok := lease.DecodeReceipt(in.name(), one.Receipt)

@@ -43,11 +43,15 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 		c.Reader = q.state.reader()
 		limits := make([]uint16, end-base)
 		for offset := base; offset < end; offset++ {
-			headers := c.At(offset).Headers
+			record := c.At(offset)
 			if mayPass(c.Err) {
 				return nil, q.part.partLog.At(c.Err)
 			}
-			limits[offset-base] = flow.MaxAttempts(headers)
+			limit := flow.MaxAttempts(record.Headers)
+			if limit == 0 && c.IsCall(&record, q.spec.Name) { // its caller waits to hear of the failure
+				limit = 1
+			}
+			limits[offset-base] = limit
 		}
 		return func(offset uint64) uint16 { return limits[offset-base] }, nil
 	}

@@ -77,6 +77,12 @@ func (c *consumerState) applyItem(it *protocol.SettleItem) error {
 	if it.Verb == protocol.SettleExtend && it.Millis == 0 && c.visibility > q.visibility() {
 		it.Millis = uint32(c.visibility.Milliseconds())
 	}
+	// The work is done, so the job is acked although its result cannot be stored.
+	if it.Verb == protocol.SettleAck {
+		if err := q.part.partLog.CheckResultForm(it.Reason); err != nil {
+			it.Reason = jobwire.NoResultReason(code.Of(err).Detail)
+		}
+	}
 	err := q.settleLeased(c.options.Consumer, it)
 	if errors.Is(err, protocol.LeaseLost) {
 		if !asksToReclaim(it) {

@@ -227,7 +227,14 @@ func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 				require.NotEqual(t, protocol.Denied, call("own-"+fmt.Sprint(o.Opcode), nil), o.Name)
 				continue
 			}
-			require.Equal(t, protocol.Denied, call(fmt.Sprint("without-", o.Opcode), everythingBut(a.resource, right)), "%s without %s on %s", o.Name, right, a.resource)
+			without := everythingBut(a.resource, right)
+			if o.Opcode == protocol.OpJobWatch { // a caller may wait for its answers
+				without = everythingBut(a.resource, right, protocol.RightWrite)
+				writer := on(access.ResourceTopic, "t", protocol.RightWrite)
+				require.Equal(t, protocol.Denied, call("writer", []access.Rule{writer}))
+				require.NotEqual(t, protocol.Denied, call("caller", []access.Rule{writer, on(access.ResourceGroup, "g", protocol.RightDescribe)}))
+			}
+			require.Equal(t, protocol.Denied, call(fmt.Sprint("without-", o.Opcode), without), "%s without %s on %s", o.Name, right, a.resource)
 			key := a.key
 			if a.handle {
 				key = "t"

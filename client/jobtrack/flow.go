@@ -51,7 +51,7 @@ func (t *Tracker) LoadResult(ctx context.Context, s *Status) error {
 	var result strings.Builder
 	size := int(min(s.ResultBytes, flow.MaxResult))
 	result.Grow(size)
-	m := jobwire.ResultRead{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Index: s.ResultIndex}
+	m := jobwire.ResultRead{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Index: s.ResultIndex, CallID: s.callID}
 	for result.Len() < size {
 		m.From = uint32(result.Len())
 		var page jobwire.ResultPage

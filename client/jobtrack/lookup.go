@@ -105,7 +105,7 @@ func (j Job) next(a Answer) (next Job, moved bool) {
 	switch {
 	case a.Err != nil:
 		return j, false
-	case a.Status.SupersededBy != 0 && j.Follow.Has(jobwire.Replacements):
+	case a.Status.SupersededBy != 0 && j.Follow.Has(jobwire.Replacements) && !j.isCall():
 		next.Selector = jobwire.Selector{Offset: a.Status.SupersededBy}
 		return next, true
 	case a.Status.Next.Placed() && j.Follow.Has(jobwire.Steps):
@@ -121,6 +121,8 @@ type Status struct {
 	Topic, Queue string
 	Partition    uint32
 	jobwire.Finding
+
+	callID string // set if the job is a call, for reading its result
 }
 
 // PublicStatus converts to client.JobStatus, which documents the fields.
@@ -285,7 +287,7 @@ func (t *Tracker) inQueue(ctx context.Context, q Queue, jobs []jobwire.Selector,
 
 // inPartition looks up jobs of one partition with a single JOB_LOOKUP, and returns an answer for each.
 func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selector, search jobwire.Search) []Answer {
-	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search | jobwire.WithDetails, Jobs: jobs})
+	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search | jobwire.WithDetails, Jobs: callsByID(jobs)})
 	var reply jobwire.Findings
 	if err == nil {
 		err = reply.Decode(payload)
@@ -297,6 +299,9 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 	for i := 0; err == nil && i < len(jobs); i++ {
 		if f := reply.Jobs[i]; f.Code == protocol.OK {
 			answers[i].Status = Status{Partition: q.Partition, Finding: f}
+			if jobwire.IsCallID(jobs[i].ID) && !f.Chained {
+				answers[i].Status.callID = jobs[i].ID
+			}
 		} else {
 			answers[i].Err = &protocol.Error{Code: f.Code, Detail: f.Error}
 			// NO_QUORUM for a single job concerns another partition, because an outage of this one fails the whole request.

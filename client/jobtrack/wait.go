@@ -224,7 +224,12 @@ func (g *group) lookUpDue() {
 // group since they were queued.
 func (g *group) takeDue() (batch []*wait, jobs []jobwire.Selector) {
 	for ; len(g.due) > 0 && len(batch) < jobwire.MaxLookups; g.due = g.due[1:] {
-		if w := g.due[0]; w.group == g && w.due {
+		w := g.due[0]
+		// A user may have the right to look up only calls, and any other job would get the whole request denied.
+		if len(batch) > 0 && w.job.isCall() != batch[0].job.isCall() {
+			break
+		}
+		if w.group == g && w.due {
 			w.due = false
 			batch, jobs = append(batch, w), append(jobs, w.job.Selector)
 		}
@@ -249,7 +254,7 @@ func (g *group) apply(w *wait, a Answer) {
 		w.last = a.Status
 	}
 	switch {
-	case a.elsewhereDown, a.Err != nil && (found || w.job.chained) && g.mayPass(a.Err):
+	case a.elsewhereDown, a.Err != nil && (found || w.job.chained || w.job.isCall()) && g.mayPass(a.Err):
 		// A wait outlasts an outage only once its job is known to exist, or if just another partition is down.
 		g.markDueAfter(w, longestPause)
 		return

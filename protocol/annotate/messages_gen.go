@@ -566,7 +566,7 @@ var Messages = []MessageSpec{
 			{"type", "str", "", "of that job", nil},
 		}},
 	}},
-	{"JobResultRead", "asks for a page of a large result", []MessageField{
+	{"JobResultRead", "asks for a page of a large result. A caller who may not read the topic appends the ID of its call, as a str", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the queue", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},

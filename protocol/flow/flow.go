@@ -14,7 +14,6 @@ import (
 	"math"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
@@ -93,14 +92,11 @@ func MaxAttempts(headers protocol.Headers) uint16 {
 
 // CheckResult refuses a result that cannot be stored.
 //
-// Errors: TooLarge, BadRequest.
+// Errors: TooLarge.
 func CheckResult(result string) error {
 	if len(result) > MaxResult {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a job's result", Actual: uint64(len(result)), Limit: MaxResult,
 			Setting: "result", Hint: "store it elsewhere, and return a reference"}
-	}
-	if !utf8.ValidString(result) {
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "a job's result must be UTF-8 text", Setting: "result", Hint: "encode it, for example in base64"}
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func (m *PartsPage) AddIfFits(part *Finding) bool {
 	return true
 }
 
-// ResultRead asks for a page of a large result.
+// ResultRead asks for a page of a large result. A caller who may not read the topic appends the ID of its call, as a str.
 //
 //wire:message name=JobResultRead,label=JOB_RESULT
 type ResultRead struct {
@@ -106,6 +106,28 @@ type ResultRead struct {
 	Offset uint64
 	Index  uint64 // resultIndex of the job's details
 	From   uint32 // the first byte
+
+	CallID string `wire:"-"` // follows the other fields, unless it is empty; the job must have this ID
+}
+
+// AppendTo appends the message to dst.
+func (m *ResultRead) AppendTo(dst []byte) []byte {
+	dst = m.appendTo(dst)
+	if m.CallID != "" {
+		dst = protocol.AppendStr(dst, m.CallID)
+	}
+	return dst
+}
+
+// afterDecode is called by the generated decoder after the fields that every request has.
+func (m *ResultRead) afterDecode(f *protocol.Fields) {
+	m.CallID = ""
+	if !f.More() {
+		return
+	}
+	if m.CallID = f.Str(); !IsCallID(m.CallID) {
+		f.Refuse("the last field is not the ID of a call")
+	}
 }
 
 // ResultPage is at most 60,000 bytes of a result.

@@ -323,9 +323,6 @@ func (m *PartsPage) decode(r *protocol.Fields) {
 	}
 }
 
-// AppendTo appends the message to dst.
-func (m *ResultRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
 // Decode reads the message from src.
 func (m *ResultRead) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
@@ -351,6 +348,7 @@ func (m *ResultRead) decode(r *protocol.Fields) {
 	m.Offset = r.U64()
 	m.Index = r.U64()
 	m.From = r.U32()
+	m.afterDecode(r)
 }
 
 // AppendTo appends the message to dst.

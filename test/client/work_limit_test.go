@@ -346,7 +346,7 @@ func TestNilDoesNotAckAJobWhoseSettlementFailed(t *testing.T) {
 			return d.Batch(ctx, nil, missing)
 		}},
 		"AckWithResult": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {
-			return d.AckWithResult(ctx, "\xff")
+			return d.AckWithResult(ctx, strings.Repeat("x", client.MaxResultBytes+1))
 		}},
 		"Nack": {dead: 1, settle: func(_ context.Context, d *client.Delivery) error { return d.Nack(cancelled, "no") }},
 		"Snooze": {dead: 1, settle: func(ctx context.Context, d *client.Delivery) error {

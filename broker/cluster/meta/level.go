@@ -32,6 +32,9 @@ const LevelRunningJobs Level = 10
 // LevelRemovedQueues lets a checkpoint list the finished and cancelled jobs of removed queues, which 0.10.0 would refuse too.
 const LevelRemovedQueues Level = 10
 
+// LevelBinaryResults allows a job's result that is not UTF-8. The HTTP API of release 0.10.0 would change its bytes.
+const LevelBinaryResults Level = 10
+
 // BaseLevel is the lowest level of a running broker. Only later features need a gate.
 const BaseLevel = releases.BaseLevel
 

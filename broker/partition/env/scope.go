@@ -1,6 +1,8 @@
 package env
 
 import (
+	"unicode/utf8"
+
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/cluster/clusterapi"
 	"github.com/millrace-mq/millrace/broker/cluster/meta"
@@ -37,6 +39,14 @@ type Scope struct {
 // Allows reports whether the partition may use a feature that older releases do not understand. During an upgrade it
 // may not until the topic's feature level has been raised, so that older nodes can still read what it writes.
 func (s *Scope) Allows(feature meta.Level) bool { return s.Topic.Level() >= feature }
+
+// CheckResultForm refuses a job's result that is not UTF-8, as long as an upgrade does not allow those.
+func (s *Scope) CheckResultForm(result string) error {
+	if result == "" || s.Allows(meta.LevelBinaryResults) || utf8.ValidString(result) {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadRequest, Detail: "a job's result must be UTF-8 text until the upgrade is complete", Setting: "result"}
+}
 
 // Place returns the key under which the health report records the partition's failed maintenance.
 func (s *Scope) Place() health.Place { return health.Place{Topic: s.Topic.Name(), Partition: s.Number} }

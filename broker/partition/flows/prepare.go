@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/partition/log/logread"
@@ -21,7 +22,7 @@ func (x *Service) Prepare(m *txn.Request, e *flow.Ending, others OtherTopics) er
 	case isLetter:
 		return flow.Refusal("a dead letter cannot have successors or a batch")
 	case e.Kind == flow.KindResult:
-		return flow.CheckResult(e.Result)
+		return cmp.Or(flow.CheckResult(e.Result), x.log.CheckResultForm(e.Result))
 	}
 	if x.log.Compacts() {
 		return flow.Refusal("topic %s is compacted, which would remove the links between steps and the results of parts", x.log.Topic.Name())

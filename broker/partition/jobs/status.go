@@ -41,7 +41,7 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 		}
 	}
 	found, decided := make([]jobwire.Finding, len(m.Jobs)), uint64(0)
-	moves := follower{moves: m.Search}
+	var moves follower
 	var shared *sharedOutcomes
 	if len(m.Jobs) > 1 {
 		shared = newSharedOutcomes(m.Jobs)
@@ -49,6 +49,10 @@ func (x *Finder) LookUp(ctx context.Context, m *jobwire.Lookups) ([]jobwire.Find
 	frames := x.log.Storage.FrameReader()
 	defer frames.Close()
 	for i, job := range m.Jobs {
+		moves.moves = m.Search
+		if jobwire.IsCallID(job.ID) { // the job that has replaced a call answers another caller's question
+			moves.moves &^= jobwire.Replacements
+		}
 		if at, ok := forgotten[job.ID]; ok && job.ByID() {
 			job = at
 		}

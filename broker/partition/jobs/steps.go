@@ -286,6 +286,9 @@ func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jo
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
+	if err := x.checkCallID(frames, m); err != nil {
+		return page, err
+	}
 	f, err := frames.Read(m.Index + uint64(m.From/flow.ResultChunk))
 	if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
 		return page, x.log.At(err)
@@ -300,4 +303,20 @@ func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jo
 		return page, &protocol.Error{Code: protocol.Throttled, Detail: "the result waits for another replica to lead: " + err.Error()}
 	}
 	return page, x.unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
+}
+
+// checkCallID refuses a request whose job lacks the ID that it gives. That ID may be all that entitles it to the result.
+func (x *Finder) checkCallID(frames *storage.FrameReader, m *jobwire.ResultRead) error {
+	if m.CallID == "" {
+		return nil
+	}
+	records := logread.Cursor{Reader: frames}
+	call := records.At(m.Offset)
+	if logread.IsDiskFailure(records.Err) {
+		return x.log.At(records.Err)
+	}
+	if id, _ := call.Headers.Get(protocol.IDHeader); string(id) != m.CallID {
+		return x.unknown("has no call with that ID at offset %d", m.Offset)
+	}
+	return nil
 }

@@ -111,7 +111,13 @@ func (s *Sender) moveSome(ctx context.Context, generation uint32) (more bool, er
 	if err != nil || len(batch.Dying) == 0 {
 		return false, err
 	}
-	dying, target := batch.Dying, batch.Target
+	calls, dying := s.separateCalls(&batch)
+	if len(calls) > 0 {
+		if err := s.host.MarkDead(ctx, generation, calls); err != nil || len(dying) == 0 {
+			return err == nil, err
+		}
+	}
+	target := batch.Target
 	done := dying
 	// If the queue has lost its dead-letter topic since these messages died, they are settled without letters.
 	if target != protocol.NoDeadLetter {
@@ -130,7 +136,7 @@ func (s *Sender) moveSome(ctx context.Context, generation uint32) (more bool, er
 			batch.LettersMayExist.Store(true)
 			return false, s.host.NoteRefused(generation, err, target)
 		}
-		if len(done) == len(dying) && len(dying) < deadLetterBatch && !batch.Exceptional {
+		if len(done) == len(dying) && len(batch.Dying) < deadLetterBatch && !batch.Exceptional {
 			batch.LettersMayExist.Store(false) // every pending message has been searched for
 		} else if len(done) == 0 {
 			batch.LettersMayExist.Store(true) // a former leader sent some of them
@@ -142,6 +148,21 @@ func (s *Sender) moveSome(ctx context.Context, generation uint32) (more bool, er
 		return false, err
 	}
 	return true, nil
+}
+
+// separateCalls finds the calls among the dying messages. They get no letters, because their callers learn of the
+// failure, and a redrive would have nobody to answer. A message that cannot be read counts as no call.
+func (s *Sender) separateCalls(batch *Batch) (calls, others []queue.Dying) {
+	records := logread.Cursor{Reader: s.log.Storage.FrameReader()}
+	defer records.Reader.Close()
+	for _, d := range batch.Dying {
+		if record := records.At(d.Offset); records.IsCall(&record, batch.Source.Subscription) {
+			calls = append(calls, d)
+		} else {
+			others = append(others, d)
+		}
+	}
+	return calls, others
 }
 
 // queueSender sends the dead letters of one queue or group in one partition. It holds no lock of the source.

@@ -98,6 +98,9 @@ func (g *Gate) Authorize(r *Request) error {
 		}
 		return g.deniedAnyUse(spec.Name, string(r.Key))
 	}
+	if g.awaitsOwnCalls(r) {
+		return nil
+	}
 	if err := g.require(r, spec.Right, on, name); err != nil {
 		return err
 	}

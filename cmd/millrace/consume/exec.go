@@ -267,12 +267,12 @@ func (x *executor) repeatAtLimit(ctx context.Context, settle func() error) error
 	}
 }
 
-// ack acks a job with its command's output as the result. If the output is too large or is not UTF-8, it acks the job
+// ack acks a job with its command's output as the result. If the output is too large, it acks the job
 // without a result, because failing it would repeat work that has succeeded. It then prints the reason, and returns it
 // as why.
 func (x *executor) ack(ctx context.Context, d *client.Delivery, result string) (why string, err error) {
 	if flow.CheckResult(result) != nil {
-		why = "no result was kept: the output must be at most 1 MiB of UTF-8"
+		why = "no result was kept: the output must be at most 1 MiB"
 	} else if err = x.ackWithResult(ctx, d, result); errors.Is(err, protocol.TooLarge) {
 		why = "no result was kept: " + protocol.AsError(err).Text()
 	} else {

@@ -42,7 +42,7 @@ var StatusCommand = cli.Command{
 		"# Output and exit codes\n" +
 		"With -o json: " +
 		`{"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by",` +
-		`"progress","result_bytes","continued","continued_by","continued_in","batch","parts","parts_ended","batch_cancelled","chained","filtered"}. ` +
+		`"progress","result_bytes","continued","continued_by","continued_in","batch","parts","parts_ended","batch_cancelled","chained","filtered","result_base64"}. ` +
 		"chained means that the status is that of a later step.\n" +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its " +
 		"state at the end is not acked.",

@@ -43,7 +43,7 @@ var FlowCommand = cli.Command{
 		"The table lists unfinished parts first, and then those that failed. JSON and CSV keep the order of the batch.\n" +
 		"# Output and exit codes\n" +
 		"With -o json, one line for each step and each listed part: " +
-		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled","flow_cancelled","also"}. ` +
+		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled","flow_cancelled","filtered","also","result_base64"}. ` +
 		"part is 0 for a step. An additional successor has its number in both part and also. A result of more than 1,000 bytes has only its size. The exit code is 3 if there is no such job.",
 	Prepare: `millrace produce reports monthly --id report-7 -q; millrace queues create reports builder`,
 	Examples: "millrace jobs flow builder reports --id report-7 # where is this flow?\n" +
@@ -165,7 +165,7 @@ func alsoRows(of *flowRow) (rows []flowRow) {
 // printFlowRows prints the steps and parts of a flow with all their fields, for JSON and CSV.
 func printFlowRows(c *cli.Call, rows []flowRow) error {
 	out := c.Rows("step", "part", "message", "queue", "type", "state", "ended", "attempts", "progress", "error", "result", "result_bytes",
-		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled", "filtered", "also")
+		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled", "filtered", "also", "result_base64")
 	for _, r := range rows {
 		s, states := r.Status, map[string]int{}
 		if r.Batch != nil {
@@ -173,8 +173,9 @@ func printFlowRows(c *cli.Call, rows []flowRow) error {
 				states[state.String()] = n
 			}
 		}
-		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
-			r.Parent, jobs.Next(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered, r.also)
+		text, encoded := resultCells(s)
+		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, text, resultBytes(s),
+			r.Parent, jobs.Next(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled, s.Filtered, r.also, encoded)
 	}
 	return out.Flush()
 }

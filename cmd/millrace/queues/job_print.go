@@ -1,9 +1,11 @@
 package queues
 
 import (
+	"encoding/base64"
 	"fmt"
 	"io"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/api/jobs"
 	"github.com/millrace-mq/millrace/client"
@@ -22,6 +24,14 @@ func (p queueRef) name(s client.JobStatus) string {
 // resultBytes returns the size of a job's result. A status has either the result itself or, for a large one, its size.
 func resultBytes(s client.JobStatus) int { return max(s.ResultBytes, len(s.Result)) }
 
+// resultCells returns a job's result as text, or in base64 if it is not UTF-8.
+func resultCells(s client.JobStatus) (text, encoded string) {
+	if utf8.ValidString(s.Result) {
+		return s.Result, ""
+	}
+	return "", base64.StdEncoding.EncodeToString([]byte(s.Result))
+}
+
 // show prints the status s of a job in the queue at: as lines for people, or as one row with all fields for JSON and
 // CSV. redrivenTo is the address of the job's copy if it was redriven, or "".
 func show(c *cli.Call, at queueRef, s client.JobStatus, redrivenTo string) error {
@@ -30,10 +40,11 @@ func show(c *cli.Call, at queueRef, s client.JobStatus, redrivenTo string) error
 		return err
 	}
 	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by",
-		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained", "filtered")
-	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, recordjson.TimeText(s.NextAttempt), s.Holder, recordjson.TimeText(s.LeaseUntil), recordjson.TimeText(s.EndedAt), s.Result,
+		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained", "filtered", "result_base64")
+	text, encoded := resultCells(s)
+	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, recordjson.TimeText(s.NextAttempt), s.Holder, recordjson.TimeText(s.LeaseUntil), recordjson.TimeText(s.EndedAt), text,
 		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy,
-		s.Progress, resultBytes(s), s.Continued, jobs.Next(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained, s.Filtered)
+		s.Progress, resultBytes(s), s.Continued, jobs.Next(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained, s.Filtered, encoded)
 	return rows.Flush()
 }
 

@@ -32,6 +32,9 @@ type Interface struct {
 	// Status returns the status of a job. nil = the interface lacks Statuses.
 	Status func(ctx context.Context, e Endpoint, l Lookup) (Status, error)
 
+	// Ask makes a call, and returns its answer. nil = the interface has no calls.
+	Ask func(ctx context.Context, e Endpoint, q Question) (string, error)
+
 	// Declare applies a program's declaration of its queue. nil = the interface has none.
 	Declare func(ctx context.Context, e Endpoint, d Declaration) error
 

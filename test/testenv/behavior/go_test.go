@@ -22,7 +22,7 @@ func TestBehaviorInGo(t *testing.T) {
 			})
 		}}
 	}
-	Run(t, Interface{Column: "Go", Driver: goDriver{}, Status: statusInGo, Declare: declareInGo, Handlers: true, Flows: true, Routes: []Route{
+	Run(t, Interface{Column: "Go", Driver: goDriver{}, Status: statusInGo, Ask: askInGo, Declare: declareInGo, Handlers: true, Flows: true, Routes: []Route{
 		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
 			return p.Async(m, nil)
 		}),
@@ -335,4 +335,19 @@ func declareInGo(ctx context.Context, e Endpoint, d Declaration) error {
 		}
 		return err
 	})
+}
+
+func askInGo(ctx context.Context, e Endpoint, question Question) (answer string, err error) {
+	err = withClient(ctx, e, func(c *client.Client) error {
+		q, err := c.Queue(Topic, "q")
+		if err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(ctx, question.Timeout)
+		defer cancel()
+		encoded, err := q.Ask(ctx, messageInGo(Message{Key: question.Key, Value: question.Value, MaxAttempts: question.MaxAttempts}))
+		answer = string(encoded)
+		return err
+	})
+	return answer, err
 }

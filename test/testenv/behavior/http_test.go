@@ -48,7 +48,7 @@ func TestBehaviorOverHTTP(t *testing.T) {
 			Route{Name: r.name + "-text", Accepts: utf8.ValidString, Send: send(r.text, func(v string) string { return v })},
 			Route{Name: r.name + "-base64", Send: send(r.base64, func(v string) string { return base64.StdEncoding.EncodeToString([]byte(v)) })})
 	}
-	Run(t, Interface{Column: "HTTP", Driver: httpDriver{}, Status: statusOverHTTP, Declare: declareOverHTTP, Routes: routes, Flows: true,
+	Run(t, Interface{Column: "HTTP", Driver: httpDriver{}, Status: statusOverHTTP, Ask: askOverHTTP, Declare: declareOverHTTP, Routes: routes, Flows: true,
 		Lacks: map[Feature]string{Outages: "that is up to the program; the Python and TypeScript clients do it"},
 		Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
 }
@@ -294,6 +294,8 @@ func settlementOf(w Worker, step Step) (verb string, body fields) {
 	case step.Batch != nil:
 		callback := fields{"value": step.Batch.Callback, "headers": fields{"x-allow-failed-parts": "yes"}}
 		body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": callback}
+	case !utf8.ValidString(step.Returns):
+		body["result_base64"] = []byte(step.Returns)
 	case (w.Results || step.Returns != "") && step.Result == Ack:
 		body["result"] = cmp.Or(step.Returns, ResultText)
 	}
@@ -403,4 +405,21 @@ func statusOverHTTP(ctx context.Context, e Endpoint, l Lookup) (s Status, err er
 	}
 	err = request{method: "GET", path: fmt.Sprintf("%s/queues/%s/job?%s&wait=%s", topicPath, l.Queue, query, l.Wait)}.call(ctx, e, &s)
 	return s, err
+}
+
+func askOverHTTP(ctx context.Context, e Endpoint, q Question) (string, error) {
+	query := url.Values{"wait": {q.Timeout.String()}}
+	if q.Key != "" {
+		query.Set("key", q.Key)
+	}
+	if q.MaxAttempts > 0 {
+		query.Set("max_attempts", fmt.Sprint(q.MaxAttempts))
+	}
+	response, err := request{method: "POST", path: topicPath + "/queues/q/ask?" + query.Encode(), body: q.Value}.open(ctx, e)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	answer, err := io.ReadAll(response.Body)
+	return string(answer), err
 }

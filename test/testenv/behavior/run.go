@@ -30,6 +30,9 @@ func (in Interface) cases() []testCase {
 	if in.Handlers {
 		cases = slices.Concat(cases, handlerCases, setCases)
 	}
+	if in.Ask != nil {
+		cases = append(cases, callCases...)
+	}
 	return cases
 }
 

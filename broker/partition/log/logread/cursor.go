@@ -22,6 +22,7 @@ type Cursor struct {
 	Addressee uint32 // the generation of the only queue that gets it; 0 = all
 	forAll    bool   // it has the mark of a redrive for all queues
 	chainStep bool   // see flow.IsChainStep
+	expires   bool   // it has a time to live
 	Err       error  // of the last read
 	Bytes     int    // of the frames that it has read
 }
@@ -50,6 +51,7 @@ func (c *Cursor) At(offset uint64) protocol.Record {
 		}
 		c.forAll = prelude.RedriveMark() == protocol.MarkAllAndName
 		c.chainStep = flow.IsChainStep(&prelude)
+		c.expires = prelude.Flags&protocol.FlagExpireAt != 0
 		c.Bytes += len(f)
 	}
 	for c.records.Next() {
@@ -83,6 +85,12 @@ func (c *Cursor) IsRedriven(record *protocol.Record) bool {
 	}
 	_, isStep := record.Headers.Get(flow.HeaderParent)
 	return !isStep
+}
+
+// IsCall reports whether the record that was read last is a call to the queue; see jobwire.HeaderCall.
+func (c *Cursor) IsCall(record *protocol.Record, queue string) bool {
+	asked, _ := record.Headers.Get(jobwire.HeaderCall)
+	return c.expires && string(asked) == queue
 }
 
 // MayBeStep reports whether the record that was read last can be a step of a flow, judged by how it got into the log:
