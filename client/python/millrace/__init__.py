@@ -4,7 +4,17 @@ from ._admin import QueueInfo, Redriven, ScheduleInfo, TopicInfo
 from ._async import AsyncClient
 from ._client import Client
 from ._durations import Duration
-from ._errors import BatchError, Dead, MillraceError, NoWorkerError, Release, RetryIn, Snooze, UnknownOutcomeError
+from ._errors import (
+    BatchError,
+    CallFailed,
+    Dead,
+    MillraceError,
+    NoWorkerError,
+    Release,
+    RetryIn,
+    Snooze,
+    UnknownOutcomeError,
+)
 from ._flows import Batch, Emit, Event, Step, Then
 from ._hook import Hook
 from ._pool import Processes
@@ -15,12 +25,14 @@ from ._runner import Handler
 from ._schedules import Schedule
 from ._sets import SetHandler
 from ._tasks import Task, TaskHandle, Tasks, current_job
-from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
+from ._types import TOMBSTONE, Job, Message, Outgoing, Page, Priority, Published, Status
 
 __all__ = [
+    "TOMBSTONE",
     "AsyncClient",
     "Batch",
     "BatchError",
+    "CallFailed",
     "Client",
     "Dead",
     "Duration",

@@ -30,6 +30,7 @@ type Converter = Callable[[Any], object]
 
 _CACHE_SIZE = 1024  # types; a program can create any number of them
 _UNEVALUATED = object()  # stands for an alias that names what is not defined, or not yet
+_MISSING = object()  # stands for an attribute that an object lacks
 _JSON_SCALARS = (str, int, float, bool, type(None))
 _SCALAR_KINDS = frozenset(_JSON_SCALARS)  # faster, but an annotation may have no hash
 _ATOMS = _SCALAR_KINDS | {UUID, Decimal}  # the usual types that have neither parts nor a zone
@@ -495,6 +496,7 @@ class Changes:
     def __init__(self, sent: object, received: object) -> None:
         self.first: str | None = None  # a change of type or value; it never quotes a value, which may be secret
         self.loses_zone = False  # one whose offset varies; the offset alone describes any other, such as UTC
+        self.loses_attribute = False  # `first` is about an attribute that is not a field
         self._compare([sent], [received])
 
     def _compare(self, sent: Sequence[object], received: Sequence[object]) -> None:
@@ -510,15 +512,49 @@ class Changes:
                 continue
             elif split := _splitter(kind):
                 self._compare(split(before), split(after))
+                if not self.first and _has_fields(kind):
+                    self._compare_hidden(before, after)
             elif not (self._same_time(before, after) if issubclass(kind, _TIMES) else before == after):
                 self.first = f"{kind.__name__} would arrive with another value"
             if self.first:
+                return
+
+    def _compare_hidden(self, sent: object, received: object) -> None:
+        """An attribute that is not a field arrives only if the class computes the same value again."""
+        arrived = _hidden_attributes(received)
+        for name, before in _hidden_attributes(sent).items():
+            after = arrived.get(name, _MISSING)
+            # An object such as a lock equals no other, so only its type can be compared.
+            is_opaque = type(before).__eq__ is object.__eq__ and not isinstance(before, Enum)
+            if not (is_opaque and type(before) is type(after)):
+                self._compare([before], [after])
+            if self.first:
+                self.first = f"the attribute {name} of {type(sent).__name__} would not arrive"
+                self.loses_attribute = True
                 return
 
     def _same_time(self, before: object, after: object) -> bool:
         self.loses_zone |= _has_varying_zone(before) and not _has_varying_zone(after)
         # A time in a repeated hour equals none in another zone, not even the same instant with a fixed offset.
         return dump(before) == dump(after) if isinstance(before, datetime) else before == after
+
+
+@functools.lru_cache(_CACHE_SIZE)
+def _has_fields(kind: type) -> bool:
+    return is_model(kind) or (dataclasses.is_dataclass(kind) and not issubclass(kind, Enum))
+
+
+def _hidden_attributes(value: Any) -> Mapping[str, object]:
+    """Returns the private attributes of a model, or what a dataclass has besides its fields and cached properties."""
+    kind: Any = type(value)
+    if is_model(kind):
+        return value.__pydantic_private__ or {}
+    attributes = getattr(value, "__dict__", {})
+    return {
+        name: attributes[name]
+        for name in attributes.keys() - kind.__dataclass_fields__.keys()
+        if not name.startswith("__") and not isinstance(getattr(kind, name, None), functools.cached_property)
+    }
 
 
 def _has_varying_zone(value: object) -> bool:

@@ -8,14 +8,16 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from ssl import SSLContext
-from typing import Any, Concatenate, Self
+from typing import Any, Concatenate, Self, Unpack, overload
 
 from . import _admin
+from ._ask import AskOptions, Question, answer_of
 from ._client import Client
 from ._connection import Scope
 from ._durations import Duration, seconds
 from ._environment import resolve
 from ._errors import not_sent
+from ._follow import AsyncPages
 from ._hook import Hook, publishing
 from ._pool import Pool, Processes
 from ._positions import Position
@@ -70,8 +72,9 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Closes idle connections and threads. A later call opens new ones."""
-        self._client.close()
+        """Waits for the publishes under way, and closes idle connections and threads. A later call opens new ones."""
+        await asyncio.sleep(0)  # a task that was created for a publish begins it now
+        await asyncio.to_thread(self._client.close)
 
     ensure_topic = _on_thread(Client.ensure_topic)
     ensure_queue = _on_thread(Client.ensure_queue)
@@ -116,6 +119,9 @@ class AsyncClient:
             job_timeout=job_timeout,
             max_attempts=max_attempts,
         )
+        return await self._publish_one(topic, message)
+
+    async def _publish_one(self, topic: str, message: Outgoing) -> Published:
         with publishing(self._client._hook, topic, [message]) as (message,):
             return (await self._publish(Call.of_one(topic, message))).one()
 
@@ -139,13 +145,12 @@ class AsyncClient:
         read = functools.partial(self._client.read, topic, cursor=cursor, start=start, limit=limit, wait=wait)
         return await self._call(read, waits=seconds(wait) > 0)
 
-    async def follow(
+    def follow(
         self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = PAGE_LIMIT
     ) -> AsyncGenerator[Page]:
-        """Yields pages of messages as they arrive, and outlasts outages."""
-        pages = self._client.follow(topic, cursor=cursor, start=start, limit=limit)
-        while True:
-            yield await self._call(lambda: next(pages), waits=True)
+        """Yields pages of messages as they arrive, and outlasts outages. After a cancelled wait it can be continued."""
+        read = self._client._follower(topic, start, limit)
+        return AsyncPages(lambda cursor: self._call(lambda: read(cursor), waits=True), cursor)
 
     async def wait(
         self,
@@ -183,6 +188,32 @@ class AsyncClient:
         finally:
             waiter.remove(wait)
         return wait.status()
+
+    @overload
+    async def ask(self, topic: str, queue: str, value: object, **options: Unpack[AskOptions]) -> bytes: ...
+
+    @overload
+    async def ask[T](
+        self, topic: str, queue: str, value: object, *, returns: type[T], **options: Unpack[AskOptions]
+    ) -> T: ...
+
+    async def ask(
+        self, topic: str, queue: str, value: object, *, returns: object = bytes, **options: Unpack[AskOptions]
+    ) -> Any:
+        """See `Client.ask`. Cancelling it cancels the job too, if the user has the right to."""
+        question = Question(topic, queue, value, options)
+        job = None
+        try:
+            async with asyncio.timeout(question.timeout):
+                job = question.job(await self._publish_one(topic, question.message))
+                status = await self.wait(topic, queue, job)
+        except TimeoutError:
+            raise question.unanswered() from None
+        except BaseException:
+            if job:
+                self._client._withdraw(question, job)
+            raise
+        return answer_of(status, returns)
 
     async def work(
         self,
@@ -242,9 +273,9 @@ class AsyncClient:
         loop = asyncio.get_running_loop()
         ended, wake = self._future()
         with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
-            transport = self._client._session().http
-            worker = new_worker(transport, lambda: stopped() or loop.is_closed())
-            worker.start(wake)
+            session = self._client._session()
+            worker = new_worker(session.http, lambda: stopped() or loop.is_closed())
+            worker.start(session.access, wake)
             await _await_drain(worker, ended)
         if worker.failure:
             raise worker.failure

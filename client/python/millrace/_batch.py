@@ -10,6 +10,7 @@ from ._types import (
     MAX_ATTEMPTS,
     MAX_TIMEOUT_MS,
     TIMEOUT_HEADER,
+    TOMBSTONE,
     Fields,
     Outgoing,
     Published,
@@ -41,10 +42,14 @@ def checked_attempts(max_attempts: int | None) -> int | None:
 def encode_line(m: Outgoing, more: Fields | None = None) -> bytes:
     """Returns a message as a line of JSON. `more` has fields that are no options of `publish`."""
     # Joining bytes takes a third of the time that encoding a dictionary does.
-    line = b'{"value_base64":"' + b2a_base64(to_bytes(m.value), newline=False)
+    if m.value is TOMBSTONE:
+        line = b'{"value":null'
+    else:
+        line = b'{"value_base64":"%b"' % b2a_base64(to_bytes(m.value), newline=False)
     if m.key is not None:
-        line += b'","key_base64":"' + b2a_base64(key_bytes(m.key), newline=False)
-    line += b'"'
+        if m.value is None:  # Kafka's clients delete a key that way
+            raise TypeError('to delete a key, publish millrace.TOMBSTONE instead of None; for JSON, publish "null"')
+        line += b',"key_base64":"%b"' % b2a_base64(key_bytes(m.key), newline=False)
     if m.id is not None:
         line += b',"id":' + to_ascii_json(m.id).encode()
     headers = m.headers

@@ -11,17 +11,19 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from ssl import SSLContext
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, Unpack, overload
 from urllib.parse import quote
 
 from . import _admin
 from ._admin import QueueInfo, Redriven, ScheduleInfo, TopicInfo
+from ._ask import AskOptions, Question, answer_of
 from ._declarations import is_complete, send_change, warn_of_kept
 from ._durations import Duration, encode_duration, seconds
 from ._environment import Access, resolve
 from ._errors import MillraceError, says_exists
+from ._follow import Pages, read_through_outage
 from ._hook import Hook, publishing
-from ._http import POOL_SIZE, Request, Transport, parse, topic_path
+from ._http import POOL_SIZE, Request, Transport, parse, time_left, time_limit, topic_path
 from ._pool import Pool, Processes
 from ._positions import Position, encode_position
 from ._publisher import Call, Publisher, publishing_many
@@ -46,22 +48,23 @@ from ._types import (
     encode_headers,
     encode_key,
 )
-from ._waiter import LONG_POLL, JobName, OnProgress, Wait, Waiter, selector, status_request
+from ._waiter import Asked, JobName, OnProgress, Wait, Waiter, selector, status_request
 from ._worker import NewWorker, Options, Worker
 
 
 class Session:
     """A client's connections, threads and locks in one process."""
 
-    def __init__(self, transport: Transport) -> None:
-        self.http = transport
+    def __init__(self, access: Access, timeout: float) -> None:
+        self.access = access
+        self.http = transport = Transport(access.urls, access.authorization, access.tls, timeout)
         self.publisher = Publisher(transport)
         self.waiter = Waiter(transport)
         self.calls = Threads("millrace-call", limit=POOL_SIZE)  # for AsyncClient
         self.waiting_reads = Threads("millrace-read")
 
     def close(self) -> None:
-        for part in self.http, self.publisher, self.waiter, self.calls, self.waiting_reads:
+        for part in self.publisher, self.http, self.waiter, self.calls, self.waiting_reads:
             part.close()
 
 
@@ -79,18 +82,17 @@ class Client:
     ) -> None:
         self._access: Callable[[], Access] = functools.partial(resolve, urls, token, ssl)
         self._timeout = seconds(timeout)
-        self._new_transport()  # checks the arguments
+        self._new_session()  # checks the arguments
         self._hook = hook
         self._sessions: dict[int, Session] = {}  # by process ID
 
-    def _new_transport(self) -> Transport:
-        access = self._access()
-        return Transport(access.urls, access.authorization, access.tls, self._timeout)
+    def _new_session(self) -> Session:
+        return Session(self._access(), self._timeout)
 
     def _session(self) -> Session:
         """Created at the first call in each process, which is also after gevent has patched the standard library."""
         pid = os.getpid()
-        return self._sessions.get(pid) or self._sessions.setdefault(pid, Session(self._new_transport()))
+        return self._sessions.get(pid) or self._sessions.setdefault(pid, self._new_session())
 
     def __enter__(self) -> Self:
         return self
@@ -99,7 +101,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes idle connections and threads. A later call opens new ones."""
+        """Waits for the publishes under way, and closes idle connections and threads. A later call opens new ones."""
         if session := self._sessions.pop(os.getpid(), None):
             session.close()
 
@@ -129,6 +131,9 @@ class Client:
             job_timeout=job_timeout,
             max_attempts=max_attempts,
         )
+        return self._publish(topic, message)
+
+    def _publish(self, topic: str, message: Outgoing) -> Published:
         with publishing(self._hook, topic, [message]) as (message,):
             return self._session().publisher.run(Call.of_one(topic, message)).one()
 
@@ -347,20 +352,14 @@ class Client:
     def follow(
         self, topic: str, *, cursor: str | None = None, start: Position = "start", limit: int = PAGE_LIMIT
     ) -> Iterator[Page]:
-        """Yields pages of messages as they arrive, and outlasts outages."""
-        while True:
-            try:
-                # The first read does not wait: repeating it would move a start such as "end".
-                page = self.read(topic, cursor=cursor, start=start, limit=limit, wait=LONG_POLL if cursor else 0)
-            except MillraceError as error:
-                if not error.retriable:
-                    raise
-                log.warning("retrying: %s", error)
-                time.sleep(1)
-                continue
-            cursor = page.cursor
-            if page.messages:
-                yield page
+        """Yields pages of messages as they arrive, and outlasts outages. After an exception it can be continued."""
+        return Pages(self._follower(topic, start, limit), cursor)
+
+    def _follower(self, topic: str, start: Position, limit: int) -> Callable[[str | None], Page]:
+        def read(cursor: str | None, wait: int) -> Page:
+            return self.read(topic, cursor=cursor, start=start, limit=limit, wait=wait)
+
+        return functools.partial(read_through_outage, read)
 
     def status(self, topic: str, queue: str, job: JobName, *, follow: bool = False) -> Status:
         """Returns the status of a job, which is given by its position or its ID.
@@ -407,6 +406,42 @@ class Client:
         finally:
             waiter.remove(wait)
         return wait.status()
+
+    @overload
+    def ask(self, topic: str, queue: str, value: object, **options: Unpack[AskOptions]) -> bytes: ...
+
+    @overload
+    def ask[T](
+        self, topic: str, queue: str, value: object, *, returns: type[T], **options: Unpack[AskOptions]
+    ) -> T: ...
+
+    def ask(
+        self, topic: str, queue: str, value: object, *, returns: object = bytes, **options: Unpack[AskOptions]
+    ) -> Any:
+        """Publishes a question as a job, and returns what the queue's handler returns for it.
+
+        `returns` is `bytes`, `str`, or the type of a JSON answer, such as a dataclass or `list[int]`.
+        A failure raises CallFailed, and leaves no dead letter. The job has one attempt, unless `max_attempts` is given.
+        After `timeout`, by default 30 s, it raises TimeoutError, and the job no longer starts.
+
+        It needs the rights to write to the topic and to describe the queue, which show no other caller's answers.
+        """
+        question = Question(topic, queue, value, options)
+        with time_limit(question.timeout):
+            job = question.job(self._publish(topic, question.message))
+            left = max(0, time_left())
+        try:
+            status = self.wait(topic, queue, job, timeout=left)
+        except TimeoutError:
+            raise question.unanswered() from None
+        except BaseException:  # such as KeyboardInterrupt or gevent.Timeout
+            self._withdraw(question, job)
+            raise
+        return answer_of(status, returns)
+
+    def _withdraw(self, question: Question, job: Asked) -> None:
+        session = self._session()
+        session.calls.submit(lambda: question.withdraw(session.http, job))
 
     def work(
         self,
@@ -464,8 +499,9 @@ class Client:
     def _run_worker(self, new_worker: NewWorker, stop: threading.Event | None) -> None:
         ended = threading.Event()
         with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
-            worker = new_worker(self._session().http, stopped)
-            worker.start(ended.set)
+            session = self._session()
+            worker = new_worker(session.http, stopped)
+            worker.start(session.access, ended.set)
             try:
                 while not ended.wait(0.25):  # a signal that another thread got is handled only when this one wakes
                     pass

@@ -8,11 +8,12 @@ import os
 import re
 import ssl
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
 from ._threads import log
+from ._types import Fields
 
 MAX_SECRET = 4096  # bytes
 REREAD_AFTER = 1.0  # seconds
@@ -22,6 +23,7 @@ Authorization = Callable[[], str]
 
 LOGIN_VARIABLES = "MILLRACE_TOKEN", "MILLRACE_TOKEN_FILE", "MILLRACE_USER", "MILLRACE_PASSWORD_FILE"
 TLS_VARIABLES = "MILLRACE_TLS_CA", "MILLRACE_CLIENT_CERT", "MILLRACE_CLIENT_KEY"
+VARIABLES = *LOGIN_VARIABLES, *TLS_VARIABLES, "MILLRACE_INSECURE_LOGIN"
 
 
 @dataclass(frozen=True)
@@ -29,6 +31,33 @@ class Access:
     urls: Sequence[str]
     authorization: Authorization
     tls: ssl.SSLContext | None
+    given_token: str | None = field(repr=False)  # None = the login comes from a file
+    has_given_tls: bool
+    variables: Mapping[str, str] = field(repr=False)  # of the environment, as they were
+
+    def portable(self) -> Fields:
+        """Returns JSON data for `from_portable` in another process.
+
+        Of a context that the program has given, only the authorities can be read, and no client certificate.
+        """
+        trust = None
+        if self.tls and self.has_given_tls:
+            authorities = "".join(map(ssl.DER_cert_to_PEM_cert, self.tls.get_ca_certs(binary_form=True)))
+            trust = [authorities, self.tls.check_hostname, self.tls.verify_mode, self.tls.verify_flags]
+        return {"urls": self.urls, "token": self.given_token, "trust": trust, "variables": self.variables}
+
+
+def from_portable(data: Fields) -> Access:
+    """Changes the environment of this process to that of the original."""
+    for name in VARIABLES:
+        os.environ[name] = data["variables"].get(name, "")
+    tls = None
+    if data["trust"]:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        authorities, tls.check_hostname, tls.verify_mode, tls.verify_flags = data["trust"]
+        if authorities:
+            tls.load_verify_locations(cadata=authorities)
+    return resolve(data["urls"], data["token"], tls)
 
 
 def resolve(urls: str | Sequence[str] | None, token: str | None, tls: ssl.SSLContext | None) -> Access:
@@ -44,9 +73,11 @@ def resolve(urls: str | Sequence[str] | None, token: str | None, tls: ssl.SSLCon
     authorization = _login_from_file() if token is None else bearer(token)
     if authorization():
         _refuse_clear_text(urls)
+    has_given_tls = isinstance(tls, ssl.SSLContext)
     if not tls and any(urlsplit(url).scheme == "https" for url in urls):
         tls = _tls_context()
-    return Access(urls, authorization, tls)
+    variables = {name: os.environ[name] for name in VARIABLES if name in os.environ}
+    return Access(urls, authorization, tls, token, has_given_tls, variables)
 
 
 def bearer(token: str) -> Authorization:

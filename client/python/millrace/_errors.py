@@ -81,6 +81,21 @@ class NoWorkerError(FinalError):
     """The queue of a job that `wait` was given with `require_worker` has no worker. The job stays in the queue."""
 
 
+class CallFailed(FinalError):
+    """A call of `ask` has ended without an answer. `detail` has the reason, such as the handler's exception.
+
+    `state` is "dead" if the handler has failed or its worker was lost, and "acked" if only the answer could not be
+    stored. Otherwise the call was cancelled, replaced or filtered, or has expired.
+    """
+
+    def __init__(self, state: str, reason: str) -> None:
+        super().__init__("CALL_FAILED", reason)
+        self.state = state
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.state, self.detail)
+
+
 class BatchError(FinalError):
     """Some messages of `publish_many` failed. `results` has the position or the error of each message."""
 
@@ -92,6 +107,14 @@ class BatchError(FinalError):
 
     def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self.results,)
+
+
+def raise_if_failure(result: object) -> None:
+    """An exception that a handler returns counts as raised. So does its class, which `raise` accepts too."""
+    if isinstance(result, BaseException):
+        raise result
+    if isinstance(result, type) and issubclass(result, BaseException):
+        raise result
 
 
 class Dead(Exception):

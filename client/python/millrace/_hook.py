@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 
+from ._errors import raise_if_failure
 from ._flows import Flow
 from ._types import Job, Outgoing
 
@@ -71,7 +72,11 @@ async def _finish(stack: contextlib.ExitStack, hook: Hook, job: Job, result: Awa
 
 
 def _publish_steps(hook: Hook, job: Job, result: object) -> object:
-    """Shows the steps of a flow to the hook while the job's context lasts, so that a trace goes on in them."""
+    """Shows the steps of a flow to the hook while the job's context lasts, so that a trace goes on in them.
+
+    A failure that the handler has returned is raised here, so that the hook sees it too.
+    """
+    raise_if_failure(result)
     if not isinstance(result, Flow):
         return result
     flow = copy.copy(result)

@@ -18,6 +18,7 @@ from ._types import (
     ID_HEADER,
     MAX_ID,
     MAX_MESSAGE,
+    TOMBSTONE,
     Outgoing,
     Priority,
     decode,
@@ -95,7 +96,8 @@ def _check_sizes(message: Outgoing, id: str) -> None:
     _check_size("the headers, with the ID,", size, MAX_HEADERS)
     if message.key is not None:
         size += _check_size("key", len(key_bytes(message.key)), MAX_KEY)
-    _check_size("the message", size + len(to_bytes(message.value)), MAX_MESSAGE)
+    if message.value is not TOMBSTONE:
+        _check_size("the message", size + len(to_bytes(message.value)), MAX_MESSAGE)
 
 
 def _encode(message: Outgoing) -> str:

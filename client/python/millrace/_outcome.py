@@ -3,16 +3,17 @@
 import inspect
 import os
 import traceback
+from base64 import b64decode
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple
 
 from ._batch import encode_line
 from ._durations import encode_duration
 from ._emitting import FULL_TOPIC_DELAY, full_topic_refusal
-from ._errors import LIMIT_PREFIX, Dead, MillraceError, Release, RetryIn, Snooze, without_detail
+from ._errors import LIMIT_PREFIX, Dead, MillraceError, Release, RetryIn, Snooze, raise_if_failure, without_detail
 from ._flows import Batch, Emit, Flow, Step, refuse_steps_in
 from ._threads import log
-from ._types import Job, cut, to_bytes, to_plain_json
+from ._types import Job, cut, encode, to_bytes, to_plain_json
 
 # In bytes.
 MAX_RESULT = 1 << 20
@@ -28,6 +29,7 @@ class Outcome(NamedTuple):
 
     action: Literal["ack", "nack", "snooze", "dead", "release", "extend"]
     result: str | None = None
+    result_base64: str | None = None
     result_error: str | None = None
     reason: str | None = None
     delay: str | None = None
@@ -38,12 +40,13 @@ class Outcome(NamedTuple):
     @property
     def size(self) -> int:
         """The characters of the fields that can be large."""
-        return len(self.result or self.flow or "")
+        return len(self.result or self.result_base64 or self.flow or "")
 
     @property
     def needs_room(self) -> bool:
         """Whether it stores more than a snooze does, so that a limit may refuse it and accept a snooze."""
-        return self.flow is not None or len((self.result or "").encode()) > MAX_PLAIN_RESULT
+        result = b64decode(self.result_base64) if self.result_base64 else (self.result or "").encode()
+        return self.flow is not None or len(result) > MAX_PLAIN_RESULT
 
 
 ACK = Outcome("ack")
@@ -62,6 +65,7 @@ class AsJSON(NamedTuple):
 
 def task_result(value: object, dump: Callable[[object], object] | None = None) -> object:
     """Returns what a handler gives its worker for the return value of a task."""
+    raise_if_failure(value)
     return value if isinstance(value, Flow) else AsJSON(value, dump)
 
 
@@ -77,6 +81,7 @@ def label(job: Job) -> str:
 def returned(job: Job, result: object) -> Outcome:
     if result is None:
         return ACK
+    raise_if_failure(result)
     if isinstance(result, Flow):
         return Outcome("ack", flow=_encode_flow(job, result))
     value = result.value if isinstance(result, AsJSON) else result
@@ -85,13 +90,20 @@ def returned(job: Job, result: object) -> Outcome:
     try:
         data = to_bytes(result.encode() if isinstance(result, AsJSON) else value)
         if len(data) <= MAX_RESULT:
-            return Outcome("ack", result=data.decode())
+            return _ack_with(data)
         problem = f"the result has {len(data)} bytes, and the limit is {MAX_RESULT}"
     except Exception as error:
         refuse_steps_in(value)  # they have no JSON form, so a result that can be encoded has none
         problem = cut(f"the result cannot be encoded: {message_of(error)}", 256)
     log.error("%s: the job is acked without its result: %s", label(job), problem)
     return Outcome("ack", result_error=problem)
+
+
+def _ack_with(result: bytes) -> Outcome:
+    try:
+        return Outcome("ack", result=result.decode())
+    except UnicodeDecodeError:
+        return Outcome("ack", result_base64=encode(result))
 
 
 def _encode_flow(job: Job, flow: Flow[object]) -> str:

@@ -96,6 +96,7 @@ class _StartError(Exception):
 
 class Pool:
     grace = GRACE + CLEANUP
+    shares_gil = False
 
     def __init__(self, handler: Handler, hook: Hook | None, size: int, options: Processes | bool) -> None:
         check_handler(handler)

@@ -2,15 +2,17 @@
 
 Each topic has one request in flight. What is published meanwhile forms the next one, so joining adds no delay.
 The topic's own handlers have a request of their own, because a full topic accepts only theirs.
+A call may overtake one that is retried or has many requests, but not if they share a key.
 """
 
 import collections
 import contextlib
 import copy
+import itertools
 import math
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 
 from ._batch import Result, encode_line, send_batch
@@ -28,12 +30,14 @@ from ._errors import (
 from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, backoff, parse, time_left, time_limit, topic_path
 from ._threads import Callback, Threads, log
-from ._types import ID, Outgoing, Published
+from ._types import ID, Outgoing, Published, key_bytes
 
 MAX_LINES = 2000
 MAX_BYTES = 800 << 10  # below the 1 MiB that nginx allows by default
 NO_ID = (None, "")
 NOT_TRIED = not_sent("earlier messages used up the timeout")
+
+_numbers = itertools.count()
 
 
 def _outgoing(values: Iterable[object], ids: Iterable[ID] | None) -> Iterator[Outgoing]:
@@ -56,13 +60,17 @@ def publishing_many(
 class Call:
     """The messages of one publish or publish_many, by index."""
 
-    def __init__(self, topic: str, lines: list[bytes], has_id: Sequence[int]) -> None:
+    def __init__(
+        self, topic: str, lines: list[bytes], has_id: Sequence[int], message_keys: Set[int] = frozenset()
+    ) -> None:
         topic_path(topic, "batch")  # a name that cannot be encoded fails here, in the caller
         self.topic = topic
         self.emitted = handled_topic.get() == topic
         self.key = (topic, self.emitted)  # calls with the same key are joined
         self.lines = lines  # each is dropped once it is stored
         self.has_id = has_id
+        self.message_keys = message_keys  # their hashes, which take less memory
+        self.number = next(_numbers)
         self.results: list[Result] = [NOT_TRIED] * len(lines)  # of the latest attempts
         self.unsent = list(reversed(range(len(lines))))  # the next one is last
         self.unknown: dict[int, tuple[UnknownOutcomeError, float]] = {}  # the first such attempt, and its start
@@ -73,17 +81,21 @@ class Call:
 
     @staticmethod
     def of_one(topic: str, message: Outgoing) -> Call:
-        return Call(topic, [encode_line(message)], [message.id not in NO_ID])
+        keys = set() if message.key is None else {hash(key_bytes(message.key))}
+        return Call(topic, [encode_line(message)], [message.id not in NO_ID], keys)
 
     @staticmethod
     def of_many(topic: str, messages: Iterable[Outgoing]) -> Call:
         """Encodes all messages first, so that an exception means that none is stored. An invalid one fails alone."""
         lines = []
         has_id = bytearray()
+        keys = set()
         invalid: dict[int, MillraceError] = {}
         for i, message in enumerate(messages):
             try:
                 line = encode_line(message)
+                if message.key is not None:
+                    keys.add(hash(key_bytes(message.key)))
             except MillraceError as error:
                 line = b""
                 invalid[i] = error.with_traceback(None)  # its frames hold the value
@@ -92,7 +104,7 @@ class Call:
                 invalid[i] = MillraceError("BAD_REQUEST", str(error), 400)
             lines.append(line)
             has_id.append(message.id not in NO_ID)
-        call = Call(topic, lines, has_id)
+        call = Call(topic, lines, has_id, keys)
         if invalid:
             call.results = [invalid.get(i, NOT_TRIED) for i in range(len(lines))]
             call.unsent = [i for i in call.unsent if i not in invalid]
@@ -138,16 +150,29 @@ class _Topic:
         self.key = call.key
         self.ready = collections.deque([call])
         self.paused: list[Call] = []  # apart, so that a full partition does not hold up the others
+        self.paused_keys: set[int] = set()
         self.resume_at = 0.0
         self.waiting_deadline = 0.0  # calls that only wait for their turn do not time out while others make progress
         self.pauses = backoff()
         self.sender = 0  # a thread's identifier
         self.leader: Call | None = call  # until its caller has handed the topic over
 
+    def pause(self, call: Call) -> None:
+        self.paused.append(call)
+        self.paused_keys.update(call.message_keys)
+
+    def requeue(self, call: Call) -> None:
+        """Takes a call that needs another request. It lets the others go first, unless one of them has to follow it."""
+        if all(call.message_keys.isdisjoint(other.message_keys) for other in self.ready):
+            self.ready.append(call)
+        else:
+            self.ready.appendleft(call)
+
     def take(self, now: float) -> Batch:
         if self.paused and now >= self.resume_at:
-            self.ready.extendleft(reversed(self.paused))
+            self.ready.extendleft(sorted(self.paused, key=lambda call: call.number, reverse=True))
             self.paused.clear()
+            self.paused_keys.clear()
         batch: Batch = []
         count = size = 0
         while self.ready:
@@ -156,6 +181,9 @@ class _Topic:
                 call.deadline = max(call.deadline, self.waiting_deadline)
             if call.cancelled or not call.unsent or now > call.deadline:
                 self.ready.popleft().on_done()
+                continue
+            if not self.paused_keys.isdisjoint(call.message_keys):
+                self.pause(self.ready.popleft())
                 continue
             taken = []
             while call.unsent and count < MAX_LINES:
@@ -178,9 +206,14 @@ class Publisher:
         self._threads = Threads("millrace-publish", limit=4 * POOL_SIZE)
         self._lock = threading.RLock()
         self._arrived = threading.Condition(self._lock)
+        self._finished = threading.Condition(self._lock)
         self._topics: dict[tuple[str, bool], _Topic] = {}  # those with unfinished calls
 
     def close(self) -> None:
+        """Waits until every call has its outcome, which its timeout bounds."""
+        me = threading.get_ident()  # a signal handler must not wait for the code it interrupted
+        with self._lock:
+            self._finished.wait_for(lambda: all(topic.sender == me for topic in self._topics.values()))
         self._threads.close()
 
     def start(self, call: Call) -> None:
@@ -251,6 +284,7 @@ class Publisher:
                         call.on_done()
             if self._topics.get(topic.key) is topic:
                 del self._topics[topic.key]
+                self._finished.notify_all()
 
     def _step_in_background(self, topic: _Topic) -> Callback:
         topic.sender = threading.get_ident()
@@ -332,8 +366,8 @@ class Publisher:
                 call.unsent += reversed(again)
                 call.retrying = bool(again)
                 if again and topic.resume_at < call.deadline:
-                    topic.paused.append(call)
+                    topic.pause(call)
                 elif call.unsent and not again:
-                    topic.ready.append(call)
+                    topic.requeue(call)
                 else:
                     call.on_done()

@@ -2,8 +2,6 @@
 
 import json
 import os
-import secrets
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, Unpack
 
@@ -15,7 +13,7 @@ from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._flows import Step
 from ._http import Request, parse, topic_path
 from ._threads import log
-from ._types import ID, Fields, Job, Key, Priority, Published, Status, to_plain_json
+from ._types import ID, Fields, Job, Key, Priority, Published, Status, timed_id, to_plain_json
 
 Settings = Mapping[str, Duration | int | bool]
 
@@ -106,13 +104,8 @@ def with_defaults(settings: Settings, defaults: Settings) -> Settings:
 
 
 def new_id() -> str:
-    """Returns a UUID of version 8 as 32 hexadecimal digits.
-
-    It has the time, so the broker finds it after id_window. Its mark tells the broker that it names one job.
-    """
-    milliseconds = time.time_ns() // 1_000_000
-    version_and_mark, variant = "86d7", 2
-    return f"{milliseconds:012x}{version_and_mark}{variant << 62 | secrets.randbits(62):016x}"
+    """Its mark tells the broker that it names one job."""
+    return timed_id("86d7")
 
 
 def result_of(status: Status) -> Any:

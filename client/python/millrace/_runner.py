@@ -69,6 +69,9 @@ class Runner(Protocol):
     grace: float
     """Seconds after which a cancelled handler counts as hung."""
 
+    shares_gil: bool
+    """Whether a handler can stop the worker's own threads."""
+
     def ready(self) -> bool:
         """Returns whether to receive jobs yet, or raises the reason why none can run."""
 
@@ -91,6 +94,7 @@ def check_handler(handler: object) -> None:
 
 class LocalRunner:
     grace = GRACE
+    shares_gil = True
 
     def __init__(self, handler: Callable[[Any], object], hook: Hook | None, mailbox: Mailbox | None = None) -> None:
         """Without the mailbox of an event loop, it starts a loop when a handler needs one."""

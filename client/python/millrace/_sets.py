@@ -17,7 +17,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ._durations import Duration, seconds
-from ._errors import MillraceError
+from ._environment import Access
+from ._errors import MillraceError, raise_if_failure
 from ._hook import Hook, _around, _publish_steps
 from ._http import Request, Transport, parse
 from ._outcome import RELEASE, Outcome, label, raised, returned
@@ -123,6 +124,7 @@ class _SetRun(Run):
         if result is None:
             self._end([None] * count)
             return RELEASE  # for the jobs that were left out
+        raise_if_failure(result)
         if not isinstance(result, list | tuple):
             raise TypeError(f"the handler of a set must return None or a list, not a {type(result).__name__}")
         if len(result) != count:
@@ -224,9 +226,9 @@ class SetWorker(Worker):
         self._refilling: set[_Lease] = set()  # the first try of their settlements, which brings jobs, is unanswered
         self._settings_checked = False
 
-    def start(self, on_end: Callback) -> None:
+    def start(self, access: Access, on_end: Callback) -> None:
         spawn("millrace-sets", lambda: self._guard(self._start_sets))
-        super().start(on_end)
+        super().start(access, on_end)
 
     def drain(self, timeout: float) -> None:
         with self._lock:
@@ -268,6 +270,7 @@ class SetWorker(Worker):
             self._handler_ended(lease, RELEASE)
             return
         lease.start_by = lease.extend_until = lease.keep_until = math.inf
+        self._tell_keeper(lease)
         job = lease.run.job
         limit = self._sets.limit_of(job)
         key = (lease.response, job.attempt) if job.attempt > 1 else None
@@ -330,6 +333,7 @@ class SetWorker(Worker):
         timeout = min(lease.timeout for lease in leases)
         for lease in leases:
             lease.limit_from(now, timeout, self._options.extend_for)
+            self._tell_keeper(lease)
         leases.sort(key=lambda lease: (lease.run.job.partition, lease.run.job.offset))
         due.run = _SetRun([lease.run for lease in leases], self._hook)
         due.wanted = len(leases)

@@ -33,7 +33,7 @@ def refused_flow(error: MillraceError) -> Outcome:
 
 def refused_result(outcome: Outcome, error: MillraceError) -> Outcome:
     """Returns the ack that replaces a refused one. It keeps the reason, unless that is what was refused."""
-    if outcome.result is None:
+    if outcome.result is None and outcome.result_base64 is None:
         return ACK
     return Outcome("ack", result_error=cut(f"the result was refused: {error}", 256))
 

@@ -121,6 +121,9 @@ class TaskTypes:
         return _split(values)
 
     def dump_result(self, value: object) -> object:
+        # Without an annotation nothing promises a type, and a refusal would lose the result of work that is done.
+        if self._signature.return_annotation is inspect.Signature.empty:
+            return self._to_data(value, RESULT)
         hint = self._hint(RESULT)
         data, is_restorable = self._dump(value, hint, RESULT)
         if self._strict and hint is not Any and not is_restorable:  # a result has no field in which to say so
@@ -135,21 +138,29 @@ class TaskTypes:
                 raise ResultUnavailable(self._misfit(RESULT, error)) from None
             return data
 
-    def _dump(self, value: object, hint: Hint, place: Place) -> tuple[object, bool]:
-        """Returns the data for a value, and whether the annotation restores the value from it."""
+    def _to_data(self, value: object, place: Place) -> object:
+        """Returns the value itself if it consists of JSON's types."""
         try:
-            is_plain = is_json(value)
-            if is_plain and hint is Any:
-                return value, True
-            data = json.loads(to_plain_json(dump(value)))
+            return value if is_json(value) else json.loads(to_plain_json(dump(value)))
         except RecursionError:
             raise ValueError(f"{self._label(place)} contains itself, or is nested too deeply") from None
         except TypeError as error:
             raise TypeError(f"{self._label(place)} has no JSON form: {error}") from None
+
+    def _dump(self, value: object, hint: Hint, place: Place) -> tuple[object, bool]:
+        """Returns the data for a value, and whether the annotation restores the value from it."""
+        data = self._to_data(value, place)
+        is_plain = data is value
+        if is_plain and hint is Any:
+            return value, True
+        if is_plain:
+            data = json.loads(to_plain_json(value))  # restoring must not share the caller's lists
         advice = "annotate it with its exact type, imported at run time"
         try:
             changes = Changes(value, _restore(data, hint))
             change = changes.first
+            if changes.loses_attribute:
+                advice = "only fields are sent, so make it one"
         except (TypeError, ValueError, OverflowError) as error:
             change = f"{type(value).__name__} does not fit the annotation ({message_of(error)})"
             if is_model(hint) and type(value) is hint:

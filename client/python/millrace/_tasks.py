@@ -8,6 +8,7 @@ import inspect
 import math
 import re
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Unpack, overload
@@ -39,7 +40,7 @@ from ._queues import (
 from ._runner import check_handler
 from ._schedules import Schedule, Schedules
 from ._task_types import TaskTypes, signature_of
-from ._types import Job, Published, Status
+from ._types import Job, Key, Published, Status, key_bytes
 from ._waiter import OnProgress
 
 NAME_TIMEOUT = 2  # seconds for which a wait may be put off to read the name of its function
@@ -82,6 +83,7 @@ class Tasks:
         self._schedules = Schedules()
         self._strict_types = strict_types
         self._functions: dict[str, TaskTypes] = {}  # by name and by alias
+        self._turns = weakref.WeakValueDictionary[object, asyncio.Lock]()
 
     @overload
     def task[**P, T](self, function: Callable[P, T], /) -> Task[P, T]: ...
@@ -135,6 +137,12 @@ class Tasks:
         offset, ticket = (None if number is None else int(number) for number in match.group(4, 5))
         published = Published(int(match[3]), offset, ticket, match[2])
         return TaskHandle(self._queues, match[1], published, None, self._functions)
+
+    def _turn_of(self, queue: str, key: Key | None) -> asyncio.Lock:
+        """Returns the lock that keeps the order of a key's calls of `aenqueue`, each of which runs on some thread."""
+        if key is None:
+            return asyncio.Lock()
+        return self._turns.setdefault((asyncio.get_running_loop(), queue, key_bytes(key)), asyncio.Lock())
 
     def _run(self, job: Job) -> object:
         call = TaskCall.decode(job.value)
@@ -205,7 +213,8 @@ class Task[**P, R]:
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
         if self._outbox is None:
-            return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+            async with self._app._turn_of(self.queue, self._options.get("key")):
+                return await asyncio.to_thread(self.enqueue, *args, **kwargs)
         row, handle = self._for_outbox(self._checked_call(args, kwargs))
         await aadd_row(self._outbox, row)
         return handle

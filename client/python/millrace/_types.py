@@ -2,19 +2,23 @@
 
 import base64
 import contextlib
+import enum
 import functools
 import json
 import operator
+import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, is_dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any, Literal, Self
+from time import time_ns
+from typing import Any, Final, Literal, Self, overload
 from uuid import UUID
 
 from ._durations import Duration
 from ._errors import MillraceError
+lazy from ._annotated import dump, is_model, load  # that module imports this one
 
 Priority = Literal["critical", "high", "normal", "low", "background"]
 State = Literal["delayed", "ready", "leased", "retrying", "waiting", "acked", "dead", "expired", "cancelled", "settled"]
@@ -33,6 +37,24 @@ MAX_PROGRESS = 256  # bytes
 PAGE_LIMIT = 10_000  # messages; each request visits every partition, and the broker ends a page at 8 MiB anyway
 
 
+class _Tombstone(enum.Enum):
+    TOMBSTONE = enum.auto()
+
+
+TOMBSTONE: Final = _Tombstone.TOMBSTONE
+"""The value that deletes a key from a compacted topic."""
+
+
+def timed_id(mark: str) -> str:
+    """Returns a UUID of version 8 as 32 hexadecimal digits. `mark` is its third group, which tells its purpose.
+
+    It has the time, so the broker finds it after id_window.
+    """
+    milliseconds = time_ns() // 1_000_000
+    variant = 2
+    return f"{milliseconds:012x}{mark}{variant << 62 | secrets.randbits(62):016x}"
+
+
 def _as_text(value: object) -> str:
     if isinstance(value, date | time):
         return value.isoformat()
@@ -41,7 +63,13 @@ def _as_text(value: object) -> str:
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
-_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_text).encode
+def _as_data(value: object) -> object:
+    # An Outgoing or a step inside a value is a mistake, because its options would have no effect.
+    is_record = is_dataclass(type(value)) and not isinstance(value, Outgoing)
+    return dump(value) if is_record or is_model(type(value)) else _as_text(value)
+
+
+_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_data).encode
 to_ascii_json = json.JSONEncoder(separators=(",", ":"), default=_as_text).encode
 # For tasks, which convert other types only if the function's annotations restore them.
 to_plain_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
@@ -64,6 +92,17 @@ def to_json(value: object) -> str:
     except TypeError:  # the encoder does not pass keys to `default`
         pass
     return _to_json(_with_text_keys(value))
+
+
+def from_json(data: bytes, hint: object) -> Any:
+    """Returns JSON as a value of the annotated type, or raises TypeError or ValueError."""
+    value = load(json.loads(data), hint)
+    if hint is float and type(value) is int:
+        return float(value)
+    # `load` only converts, and lets None pass. A TypedDict cannot be tested.
+    if isinstance(hint, type) and hint is not Any and not issubclass(hint, dict) and not isinstance(value, hint):
+        raise TypeError(f"expected {hint.__name__}, not {type(value).__name__}")
+    return value
 
 
 def present(fields: Fields) -> Fields:
@@ -169,8 +208,15 @@ class Message:
     def text(self) -> str:
         return self.value.decode()
 
-    def json(self) -> Any:
-        return json.loads(self.value)
+    @overload
+    def json(self, /) -> Any: ...
+
+    @overload
+    def json[T](self, kind: type[T], /) -> T: ...
+
+    def json(self, kind: object = Any, /) -> Any:
+        """Parses the value. `kind` is a type to convert it to, such as a dataclass or a Pydantic model."""
+        return json.loads(self.value) if kind is Any else from_json(self.value, kind)
 
 
 _parse_time = functools.lru_cache(1)(datetime.fromisoformat)  # the messages of a batch have the same time
@@ -342,6 +388,7 @@ class Status:
     parts_ended: int | None = None
     type: str | None = None  # of one of `job.parts`: its header x-job-type, which for a task is its name
     filtered: bool = False  # it is settled because it did not match the queue's filter, and has not run
+    binary_result: bytes | None = None  # in place of `result`, if the handler has returned bytes that are not UTF-8
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:
@@ -370,4 +417,5 @@ class Status:
             parts_ended=parts["ended"] if parts else None,
             type=s.get("type"),
             filtered=s.get("filtered", False),
+            binary_result=None if "result" in s else decode(s, "result"),
         )

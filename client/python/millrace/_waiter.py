@@ -6,6 +6,7 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 from uuid import UUID
 
 from ._connection import Cancelled, Scope
@@ -21,7 +22,16 @@ REPLACE_PAUSE = 0.025  # seconds
 LONG_POLL = 20
 SHORTEST_POLL = 1
 
-JobName = Published | Status | ID
+
+class Asked(NamedTuple):
+    """Names a call by its ID, which lets the caller read the answer without the right to read the topic."""
+
+    partition: int
+    topic_id: str | None
+    id: str
+
+
+JobName = Published | Status | ID | Asked
 OnProgress = Callable[[Status], object]
 
 
@@ -29,6 +39,8 @@ def selector(job: JobName, id: str | None = None) -> Fields:
     """Returns the fields that name a job. `id` chooses among the messages that share a ticket."""
     if isinstance(job, str | int | UUID):
         return {"id": str(job)}
+    if isinstance(job, Asked):
+        return present(job._asdict())
     position: Fields = {"ticket": job.ticket, "id": id} if job.offset is None else {"offset": job.offset}
     topic_id = None if job.topic_id is None else str(job.topic_id)
     return present({"partition": job.partition, "topic_id": topic_id, **position})
@@ -52,6 +64,7 @@ class Wait:
         self.wake = wake
         self.on_progress = on_progress
         self.select(selector(job))
+        self._is_call = isinstance(job, Asked)
         self.group: _Group | None = None  # None once it has ended
         self.ended = False
         self.result: Status | Exception = TimeoutError("the job has not ended")
@@ -67,7 +80,8 @@ class Wait:
         self.topic = status.topic or self.topic
         self.queue = status.queue or self.queue
         id = None if status.chained else self.job.get("id")
-        self.select(selector(status, id))
+        if status.chained or not self._is_call:
+            self.select(selector(status, id))
         if self.on_progress:
             self._latest = status
             self.wake()

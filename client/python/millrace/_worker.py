@@ -1,7 +1,8 @@
 """The worker: receives jobs, keeps their leases, and settles them.
 
 Four threads share its state under one lock. One receives, one settles, one extends, and one watches the time. None of
-them runs a handler, so a handler that hangs or blocks its event loop does not hold them up.
+them runs a handler, so a handler that hangs or blocks its event loop does not hold them up. One that holds the GIL
+does, and the Keeper then extends the leases.
 """
 
 import contextlib
@@ -17,8 +18,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from ._durations import Duration, encode_duration, seconds
+from ._environment import Access
 from ._errors import LIMIT_CODES, LIMIT_PREFIX, FinalError, MillraceError, Snooze, without_detail
 from ._http import Request, Transport, backoff, parse, suggests_overload, time_limit, topic_path
+from ._keeper import Keeper
+from ._keeper_main import Row
 from ._outcome import ACK, RELEASE, Outcome, label, raised
 from ._parts import is_callback, read_parts
 from ._runner import GRACE, Run, Runner
@@ -95,6 +99,7 @@ class _Lease:
     extending: bool = False
     decided: bool = False  # its outcome has been queued
     decided_at: float = 0
+    at_limit: bool = False  # a limit has refused its settlement, so it is still extended
     cancelled_at: float = math.inf
     keep_until: float = 0  # how long requests are repeated although the lease may have run out; 0 = it was given up
     reclaim: bool = False  # it has run out during an outage, so its requests ask for the job back
@@ -186,15 +191,23 @@ class Worker:
         self._requested = 0  # slots of jobs that a receive may bring
         self._receives = 0  # requests under way that may bring jobs
         self._throttle = Throttle()
+        self._keeper: Keeper | None = None
         self._tick = TICK
         self._receive_wait: float = RECEIVE_WAIT  # until the visibility is known
         self._drain_ends: float | None = None
         self._finished = False
         self.failure: Exception | None = None
 
-    def start(self, on_end: Callback) -> None:
+    def start(self, access: Access, on_end: Callback) -> None:
+        if self._runner.shares_gil and self._options.extend_for:
+            # The next jobs can arrive before all settlements of the last ones are final.
+            self._keeper = Keeper(access.portable(), self._path, rows=2 * self._slots)
+
         def run() -> None:
             self._guard(self._supervise)
+            if self._keeper:
+                with self._lock:
+                    self._keeper.close()
             self._leave()
             self._runner.close()
             self._part_readers.close()
@@ -266,6 +279,11 @@ class Worker:
         """Acts on the deadlines that have passed, and returns whether a handler is still worth waiting for."""
         for lease in list(self._running):
             self._check_lease(lease, now)
+        # By the clock, because the next try of such a settlement may take most of the lease, or get no answer.
+        for lease in self._unsettled:
+            is_due = lease.renewed_at + lease.visibility / 3 <= now < lease.extend_until
+            if lease.at_limit and is_due and not lease.extending:
+                self._extend(lease, now)
         hung = self._hung = {lease for lease in self._abandoned if self._is_hung(lease, now)}
         if (count := self._count_hung()) > self._options.concurrency and not self._stopping():
             detail = f"{count} handlers have not ended since they were cancelled, such as that of {next(iter(hung))}"
@@ -309,6 +327,19 @@ class Worker:
         elif lease.overdue(now):
             self._lose(lease, now, "extend_for has passed")
 
+    def _tell_keeper(self, lease: _Lease) -> None:
+        """Is called whenever the times of a lease have changed."""
+        if not self._keeper:
+            return
+        until = lease.keep_until
+        if not lease.decided:  # a handler that outlasts its timeout loses its job, although nothing can stop it
+            until = min(until, (lease.run.started or time.monotonic()) + lease.timeout)
+        if until and (lease in self._running or lease in self._unsettled):
+            due = lease.renewed_at + lease.visibility / 2
+            self._keeper.note(lease, Row(until, due, lease.visibility, lease.reclaim, lease.receipt.encode()))
+        else:
+            self._keeper.forget(lease)
+
     def _extend(self, lease: _Lease, now: float) -> None:
         """Every extension repeats the progress, which a new leader has lost."""
         lease.extending = True
@@ -323,6 +354,7 @@ class Worker:
         lease.keep_until = 0
         lease.reclaim = False  # a cancelled handler may return without having done its work
         self._abandon(lease, now, None)
+        self._tell_keeper(lease)
 
     def _cancel(self, lease: _Lease, now: float) -> None:
         if lease.cancelled_at == math.inf:
@@ -350,6 +382,7 @@ class Worker:
         self._unsettled.add(lease)
         if lease.keep_until:  # the outcome of a job that has used up extend_for still waits for the broker
             lease.keep_until = lease.decided_at + self._options.extend_for
+            self._tell_keeper(lease)
 
     def _handler_ended(self, lease: _Lease, outcome: Outcome, own_thread: bool = False) -> None:
         with self._lock:
@@ -429,6 +462,7 @@ class Worker:
         messages = answer.get("messages") or ()
         retries = any(m["attempt"] > 1 for m in messages)
         overdue = [held for held in self._running | self._unsettled if held.kept_overdue(now)] if retries else []
+        accepted = []
         for m in messages:
             job = decode_job(m, self._queue)
             self._tick = min(TICK, visibility / 10)
@@ -443,7 +477,10 @@ class Worker:
                 continue
             lease.limit_from(now, self._options.timeout_of(job), self._options.extend_for)
             self._running.add(lease)
-            self._start(lease, needs_parts=is_callback(job))
+            self._tell_keeper(lease)
+            accepted.append(lease)
+        for lease in accepted:  # only now, because the first handler may take the GIL at once
+            self._start(lease, needs_parts=is_callback(lease.run.job))
 
     def _start(self, lease: _Lease, needs_parts: bool) -> None:
         try:
@@ -568,12 +605,15 @@ class Worker:
             lease.asked_at = lease.renewed_at = sent_at
             lease.run.leased_until = sent_at + lease.visibility
             lease.extending = False
+            self._tell_keeper(lease)
         elif lease in self._running:
             if error.retriable:  # _check_lease ends that
                 return False
             self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
+        elif error.retriable and lease.at_limit and lease in self._unsettled:
+            return False
         else:
-            lease.extending = False  # _limited may ask again
+            lease.extending = lease.at_limit = False  # _limited may ask again
         return True
 
     def _limited(self, entry: _Entry, error: MillraceError, now: float) -> bool:
@@ -592,8 +632,7 @@ class Worker:
                 return True
         if not keeps_lease:
             return False
-        if not lease.extending and now >= lease.renewed_at + lease.visibility / 3:
-            self._extend(lease, now)
+        lease.at_limit = True
         entry.due = now + min(entry.pause(), LIMIT_PAUSE)
         return True
 
@@ -622,6 +661,7 @@ class Worker:
             self._throttle.accepted()
         self._unsettled.remove(lease)
         self._redelivered.discard(lease)
+        self._tell_keeper(lease)
         return True
 
 

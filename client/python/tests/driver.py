@@ -45,7 +45,7 @@ def finish(end: Fields) -> object:
             return millrace.Batch(parts, callback, allow_failed_parts=True)
         case "release":
             raise millrace.Release
-    return end["text"] or None
+    return b64decode(end["bytes"]) if "bytes" in end else end["text"] or None
 
 
 def finish_set(ends: list[Fields]) -> list[object]:
@@ -143,7 +143,7 @@ class Call(socketserver.StreamRequestHandler):
             kept = contextlib.nullcontext(kept_client(*self.urls)) if call["keep"] else None
             with kept or millrace.Client(self.urls, timeout=10) as client:
                 self.send(returned=self.run(client, call["method"], call["args"]))
-        except millrace.MillraceError as error:
+        except (millrace.MillraceError, TimeoutError) as error:
             self.send(error=str(error))
 
     def run(self, client: millrace.Client, method: str, a: Fields) -> object:
@@ -159,6 +159,11 @@ class Call(socketserver.StreamRequestHandler):
                 shared = millrace.AsyncClient(self.urls, timeout=10)
                 statuses = asyncio.run(gather(shared.wait("t", a["queue"], job) for job in jobs))
                 return [{"error": str(s)} if isinstance(s, BaseException) else asdict(s) for s in statuses]
+            case "ask":
+                if "async" in sys.argv:
+                    call = millrace.AsyncClient(self.urls).ask("t", "q", value, timeout=a["timeout"], **a["options"])
+                    return b64encode(asyncio.run(call)).decode()
+                return b64encode(client.ask("t", "q", value, timeout=a["timeout"], **a["options"])).decode()
             case "schedule":
                 client.ensure_schedule("t", a["options"]["key"], value, every=1, **a["options"])
             case "request":

@@ -11,14 +11,20 @@ import threading
 import tracemalloc
 import unittest
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Any
+from typing import Any, assert_type
 from uuid import UUID
 
-from millrace import AsyncClient, BatchError, Client, Job, MillraceError, Snooze, Step, Then
+from millrace import TOMBSTONE, AsyncClient, BatchError, CallFailed, Client, Job, MillraceError, Snooze, Step, Then
 from millrace.outbox import PsycopgOutbox
+
+
+@dataclass
+class Parcel:
+    kg: Decimal
+    sent: date
 
 
 class Blocking(unittest.TestCase):
@@ -33,6 +39,61 @@ class Blocking(unittest.TestCase):
         (m,) = self.client.read(self.topic).messages
         self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
         self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
+
+    def test_only_a_tombstone_deletes_a_key(self) -> None:
+        self.assertRaisesRegex(TypeError, "TOMBSTONE", self.client.publish, self.topic, None, key="k")
+        self.client.publish(self.topic, TOMBSTONE, key="k")
+        self.client.publish(self.topic, None)
+        stored = {m.key: (m.tombstone, m.value) for m in self.client.read(self.topic).messages}
+        self.assertEqual(stored, {"k": (True, b""), None: (False, b"null")})
+
+    def test_a_call_is_typed_and_needs_no_right_to_read(self) -> None:
+        def double(job: Job) -> Parcel:
+            parcel = job.json(Parcel)
+            return replace(parcel, kg=2 * parcel.kg)
+
+        self.client.ensure_queue(self.topic, "q")
+        stop = threading.Event()
+        worker = threading.Thread(target=self.client.work, args=(self.topic, "q", double), kwargs={"stop": stop})
+        worker.start()
+        self.addCleanup(worker.join)
+        self.addCleanup(stop.set)
+        caller = self.enterContext(Client(token=os.environ["CALLER_TOKEN"]))
+        parcel = Parcel(Decimal("1.5"), date(2027, 1, 2))
+        answer = assert_type(caller.ask(self.topic, "q", parcel, returns=Parcel), Parcel)
+        self.assertEqual(answer, replace(parcel, kg=Decimal(3)))
+        self.assertEqual(caller.ask(self.topic, "q", parcel, returns=str), '{"kg":"3.0","sent":"2027-01-02"}')
+        self.assertRaisesRegex(TypeError, "expected int", caller.ask, self.topic, "q", parcel, returns=int)
+        with self.assertLogs("millrace"), self.assertRaisesRegex(CallFailed, "^CALL_FAILED: TypeError: Parcel"):
+            caller.ask(self.topic, "q", {})
+        self.assertRaisesRegex(MillraceError, "DENIED", caller.read, self.topic)
+
+        async def ask_many() -> list[Parcel]:  # so many that their streams are replaced
+            shared = AsyncClient(token=os.environ["CALLER_TOKEN"])
+            calls = []
+            for kg in range(40):
+                question = replace(parcel, kg=Decimal(kg))
+                calls.append(asyncio.create_task(shared.ask(self.topic, "q", question, returns=Parcel)))
+                await asyncio.sleep(0.01)
+            await asyncio.to_thread(self.client.resume_queue, self.topic, "q")
+            return await asyncio.gather(*calls)
+
+        self.client.pause_queue(self.topic, "q")
+        self.assertEqual([answer.kg for answer in asyncio.run(ask_many())], list(range(0, 80, 2)))
+
+    def test_follow_goes_on_after_a_timeout(self) -> None:
+        def time_out(*_: object) -> None:
+            raise TimeoutError("by a signal")
+
+        self.client.publish(self.topic, "a")
+        pages = self.client.follow(self.topic)
+        next(pages)
+        self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, time_out))
+        with self.assertRaises(TimeoutError):
+            signal.setitimer(signal.ITIMER_REAL, 0.1)
+            next(pages)
+        self.client.publish(self.topic, "b")
+        self.assertEqual(next(pages).messages[0].text(), "b")
 
     def test_a_message_that_the_topic_allows_is_published_read_and_worked(self) -> None:
         value = b"x" * 13_000_000  # more than a batch may have, once it is in base64
@@ -376,6 +437,33 @@ class Async(unittest.IsolatedAsyncioTestCase):
         self.client = await self.enterAsyncContext(AsyncClient(os.environ["MILLRACE_URL"]))
         self.topic = self._testMethodName
         self.job = await self.client.publish(self.topic, "a")
+
+    async def test_follow_goes_on_after_a_cancelled_wait(self) -> None:
+        pages = self.client.follow(self.topic)
+        await anext(pages)
+        with self.assertRaises(TimeoutError):
+            await asyncio.wait_for(anext(pages), 0.1)
+        await self.client.publish(self.topic, "b")
+        self.assertEqual((await anext(pages)).messages[0].text(), "b")
+        await pages.aclose()
+        self.assertEqual([page async for page in pages], [])
+
+    async def test_closing_sends_what_was_accepted(self) -> None:
+        async with AsyncClient() as client:
+            tasks = [asyncio.create_task(client.publish(self.topic, number)) for number in range(5000)]
+        for task in tasks:  # as asyncio.run does at its end
+            task.cancel()
+        self.assertEqual(len((await self.client.read(self.topic)).messages), 1 + 5000)
+
+    async def test_a_cancelled_call_does_not_run(self) -> None:
+        await self.client.ensure_queue(self.topic, "q", start="end")
+        call = asyncio.create_task(self.client.ask(self.topic, "q", "b", timeout="1h"))
+        while not self.client._client._session().waiter._streams:
+            await asyncio.sleep(0.01)
+        call.cancel()
+        (question,) = [m for m in (await self.client.read(self.topic)).messages if m.value == b"b"]
+        status = await self.client.wait(self.topic, "q", str(question.headers["x-message-id"]), timeout=60)
+        self.assertEqual(status.state, "cancelled")
 
     async def test_workers_of_a_newer_and_an_older_revision(self) -> None:
         async def work(match: str, revision: int) -> None:

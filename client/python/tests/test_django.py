@@ -97,6 +97,11 @@ def test_a_result_that_does_not_fit_is_reported(tasks: Any) -> None:
     assert "not JSON" in result.errors[0].traceback
 
 
+def test_a_returned_failure_counts_as_raised(tasks: Any) -> None:
+    result = finish(tasks.echo.enqueue("a failure"))
+    assert (result.status, result.errors[0].exception_class_path.rpartition(".")[2]) == ("FAILED", "Dead")
+
+
 def test_one_result_follows_a_flow(tasks: Any, tmp_path: Path) -> None:
     file = tmp_path / "file"
     id = tasks.sum_squares.enqueue([1, 2, 3], str(file)).id

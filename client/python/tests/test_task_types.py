@@ -8,6 +8,7 @@ import functools
 import json
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
@@ -267,6 +268,35 @@ def test_stored_json_that_contradicts_a_plain_annotation_still_runs(annotation: 
     types = types_of(annotation)
     assert types.arguments(TaskCall("f", [data], {}, {})) == ([data], {})
     assert types.load_result(data) == data
+
+
+def test_a_result_without_an_annotation_is_stored_as_json() -> None:
+    assert TaskTypes("f", lambda: None).dump_result((1, {2: ID})) == [1, {"2": str(ID)}]
+
+
+def test_an_attribute_that_is_no_field_arrives_or_is_refused() -> None:
+    class Model(pydantic.BaseModel):
+        _discount: int = pydantic.PrivateAttr(0)
+        _lock: object = pydantic.PrivateAttr(default_factory=threading.Lock)
+
+    @dataclass
+    class Plain:
+        def __post_init__(self) -> None:
+            self._discount = 0
+
+        @functools.cached_property
+        def total(self) -> int:
+            return 7
+
+    plain = Plain()
+    assert plain.total == 7
+    values: list[Model | Plain] = [Model(), plain]
+    for value in values:
+        types = types_of(type(value))
+        types.call([value], {})
+        value._discount = 300
+        with pytest.raises(TypeError, match=r"the attribute _discount of \w+ would not arrive; only fields are sent"):
+            types.call([value], {})
 
 
 def test_a_result_must_fit_its_annotation() -> None:

@@ -65,6 +65,24 @@ def running(*command: str | Path) -> Iterator[int]:
     assert worker.returncode == 0
 
 
+@app.task
+def refuse() -> object:
+    return millrace.Dead("returned")
+
+
+def test_a_returned_failure_fails_the_task() -> None:
+    with working(app), pytest.raises(TaskFailed, match="rejected: returned"):
+        refuse.enqueue().result(60)
+
+
+def test_concurrent_calls_with_one_key_keep_their_order() -> None:
+    async def enqueue() -> list[int | None]:
+        handles = await asyncio.gather(*(add.using(key="k").aenqueue(number) for number in range(100)))
+        return [handle.published.offset for handle in handles]
+
+    assert asyncio.run(enqueue()) == list(range(100))
+
+
 def test_results() -> None:
     early = add.enqueue(1, b=2)
     assert early.status().state == "ready"

@@ -21,7 +21,8 @@ from proxy import Exchange, Gate, Proxy, refuse
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
 from millrace._connection import Connection, Response, connect
 from millrace._http import Node, Request, Transport, suggests_overload
-from millrace._publisher import MAX_BYTES, Call, Publisher
+from millrace._publisher import MAX_BYTES, MAX_LINES, Call, Publisher
+from millrace._types import decode
 
 
 class Case(unittest.IsolatedAsyncioTestCase):
@@ -37,6 +38,42 @@ class Case(unittest.IsolatedAsyncioTestCase):
 
     def stored(self) -> list[str]:
         return [m.text() for m in self.direct.read(self.topic, limit=10_000).messages]
+
+
+class KeyOrder(unittest.TestCase):
+    def stored(self, first: list[Outgoing], later: list[Outgoing], refused: int) -> list[object]:
+        """Publishes `later` during the first request of `first`. The broker refuses that many requests."""
+        now = 0.0
+        publisher = Publisher(Transport(["http://a.test"], lambda: "", None, 30))
+        stored: list[object] = []
+
+        def send(_transport: object, _topic: str, lines: list[bytes], _handler: str) -> list[object]:
+            nonlocal refused
+            while later:
+                publisher._join(Call.of_one("t", later.pop(0)))
+            refused -= 1
+            if refused >= 0:
+                return [MillraceError("THROTTLED", "full", 429)] * len(lines)
+            stored.extend(decode(json.loads(line), "value") for line in lines)
+            return [Published(0)] * len(lines)
+
+        with mock.patch("time.monotonic", lambda: now), mock.patch("millrace._publisher.send_batch", send):
+            topic = publisher._join(Call.of_many("t", first))
+            assert topic
+            topic.sender = 0
+            while topic.ready or topic.paused:
+                now = now if topic.ready else topic.resume_at
+                publisher._step(topic, alone=False)
+        return stored
+
+    def test_only_another_key_overtakes_a_retry(self) -> None:
+        stored = self.stored([Outgoing("1", key="a")], [Outgoing("2", key=b"a"), Outgoing("other", key="b")], 1)
+        self.assertEqual(stored, [b"other", b"1", b"2"])
+
+    def test_only_another_key_overtakes_a_long_list(self) -> None:
+        first = [Outgoing("early", key="a")] * (MAX_LINES + 1)
+        self.assertEqual(self.stored(first, [Outgoing("late", key="a")], 0)[-1], b"late")
+        self.assertEqual(self.stored(first, [Outgoing("late", key="b")], 0)[-1], b"early")
 
 
 class SlowLink(unittest.TestCase):

@@ -1,6 +1,8 @@
 """Handlers that fail, hang or block, and workers inside other programs."""
 
 import asyncio
+import contextlib
+import ctypes
 import gc
 import json
 import logging
@@ -12,12 +14,14 @@ import threading
 import time
 import unittest
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import Any
 from unittest import mock
 
 from proxy import Exchange, Gate, Proxy
 
-from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads, _worker
+from millrace import AsyncClient, Client, Dead, Hook, Job, MillraceError, Release, Snooze, _threads, _worker
+from millrace._settle import Item, settle
 
 
 class Unprintable(BaseException):
@@ -333,6 +337,68 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
             self.client.work(self.topic, "q", lambda _: never.wait(), timeout=0.01)
         for job, after in zip(jobs, ["0.01s", "0.02s"], strict=True):
             self.assertIn("timed out after " + after, self.client.wait(self.topic, "q", job).error or "")
+
+    def test_returned_failure_counts_as_raised(self) -> None:
+        seen = []
+
+        class Watching(Hook):
+            @contextlib.contextmanager
+            def job(self, job: Job) -> Iterator[None]:
+                try:
+                    yield
+                except Exception as error:
+                    seen.append(error)
+                    raise
+
+        watched = self.enterContext(Client(hook=Watching()))
+        failures = [(Dead("bad"), "dead"), (ValueError(), "dead"), (Snooze(600), "retrying"), (Release, "ready")]
+        workers: list[Callable[..., None]] = [self.client.work, watched.work, self.client.work_many]
+        for number, (failure, state) in enumerate(failures):
+            for kind, work in enumerate(workers):
+                queue, stop = f"{number}-{kind}", threading.Event()
+
+                def handler(_: object, stop: threading.Event = stop, failure: object = failure) -> Any:
+                    stop.set()
+                    return failure
+
+                self.client.ensure_queue(self.topic, queue, max_attempts=1)
+                work(self.topic, queue, handler, stop=stop)
+                self.assertEqual(self.client.status(self.topic, queue, self.job).state, state, (failure, kind))
+        self.assertEqual(len(seen), len(failures))
+
+    def test_lease_is_extended_while_a_refused_settlement_gets_no_answer(self) -> None:
+        refusals = [MillraceError("THROTTLED", "full", 429)]
+        extended = threading.Event()
+
+        def refusing(transport: Any, path: str, items: list[Item], *rest: Any) -> object:
+            if items[0].outcome.action == "extend":
+                extended.set()
+            elif refusals:
+                return [refusals.pop()], {}
+            extended.wait(30)
+            return settle(transport, path, items, *rest)
+
+        self.client.ensure_queue(self.topic, "q", visibility=6)
+        with mock.patch("millrace._worker.settle", refusing):
+            self.client.work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
+        self.assertTrue(extended.is_set())
+
+    def hold_the_gil(self, seconds: int) -> Callable[[object], None]:
+        def handler(_: object) -> None:
+            ctypes.PyDLL(None).sleep(seconds)
+            self.stop.set()
+
+        return handler
+
+    def test_held_gil_keeps_its_lease(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=8)
+        self.client.work(self.topic, "q", self.hold_the_gil(10), stop=self.stop)
+        self.assertEqual(self.state(), ("acked", 1))
+
+    def test_held_gil_keeps_no_lease_beyond_the_timeout(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=2)
+        self.client.work(self.topic, "q", self.hold_the_gil(4), stop=self.stop, timeout=0.5)
+        self.assertIn("lease lost", self.client.wait(self.topic, "q", self.job).error or "")
 
     def test_blocked_event_loop_keeps_its_lease(self) -> None:
         proxy = self.enterContext(Proxy())

@@ -6,6 +6,7 @@ import { errorOf, isBacklogFull, MillraceError, type Problem, requestError, stil
 import type { Request, Transport } from './http.js';
 import type { Limiter } from './limiter.js';
 import type { Position, Published } from './message.js';
+import type { Turn } from './order.js';
 import { parseDuration, sleep } from './time.js';
 
 export type Outcome = Published | MillraceError;
@@ -84,9 +85,10 @@ export class PublishBatch {
     for (const entry of this.#entries) finish(entry, outcome);
   }
 
-  /** Resolves when every message is finished. */
-  async send(requests: Limiter): Promise<void> {
+  /** Waits for its turn, and resolves when every message is finished. */
+  async send(requests: Limiter, turn: Turn): Promise<void> {
     this.#deadline = performance.now() + this.http.timeoutMs;
+    await turn.begin();
     for (let failures = 0; ; failures++) {
       await requests.run(() => this.#try());
       if (this.#repeatUntil === undefined && this.#entries.some(entry => !entry.finished && entry.unknown)) await this.#readIdWindow();

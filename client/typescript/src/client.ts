@@ -1,5 +1,8 @@
+import { clearTimeout, setTimeout } from 'node:timers';
+
 import * as admin from './admin.js';
 import type { QueueInfo, Redriven, RedriveOptions, ScheduleInfo, TopicInfo } from './admin.js';
+import { type Answer, answerOf, type AskOptions, CALL_HEADER, checkReturns, newCallId, type Returns } from './ask.js';
 import { type Declared, isComplete, sendChange, warnOfKept } from './declarations.js';
 import { BatchError, retriable, saysExists } from './errors.js';
 import type { Method } from './exchange.js';
@@ -12,7 +15,7 @@ import { Publisher } from './publisher.js';
 import type { Rewound, WithdrawnRewind } from './rewind.js';
 import { Collector, type SetHandler } from './sets.js';
 import { DURATION_SETTINGS } from './settings.js';
-import { encodeDuration, encodePosition, sleep, wholeMs } from './time.js';
+import { encodeDuration, encodePosition, MAX_TIMER_MS, sleep, wholeMs } from './time.js';
 import { cancelJob, checkWorker, fetchStatus, selectorOf, Waiter } from './waiter.js';
 import { checkHandler, Worker, type WorkManyOptions, type WorkOptions } from './worker.js';
 
@@ -87,6 +90,8 @@ export interface ReadOptions extends Abortable {
   waitMs?: number;
 }
 
+/** How long an aborted `ask` tries to cancel its job. */
+const WITHDRAW_TIMEOUT_MS = 2000;
 const LONG_POLL_MS = 20_000;
 /** Each request visits every partition, and the broker ends a page at 8 MiB anyway. */
 const PAGE_LIMIT = 10_000;
@@ -111,7 +116,10 @@ export class Client {
     this.#waiter = new Waiter(this.#http);
   }
 
-  /** Stores a message once, or throws UnknownOutcomeError. Only one with an `id` is resent after a lost answer. */
+  /**
+   * Stores a message once, or throws UnknownOutcomeError. Only one with an `id` is resent after a lost answer. The
+   * messages of one key are stored in the order of the calls, also if those are not awaited.
+   */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
     const { hook } = this.#http;
     if (!hook?.publish) return await this.#publish(topic, value, options);
@@ -324,7 +332,39 @@ export class Client {
     refuseUnknown(rest);
     const selector = selectorOf(topic, queue, job);
     if (requireWorker) await this.#persist(() => checkWorker(this.#http, selector, signal), signal);
-    return this.#waiter.wait(selector, signal, onProgress);
+    return this.#waiter.wait(selector, signal, { onProgress });
+  }
+
+  /**
+   * Publishes a question as a job, and returns what the queue's handler returns for it. A failure throws CallError, and
+   * leaves no dead letter. After `timeoutMs` it throws a TimeoutError, and the job no longer starts.
+   *
+   * It needs the rights to write to the topic and to describe the queue, which show no other caller's answers.
+   */
+  async ask<const R extends Returns = 'bytes'>(topic: string, queue: string, value: unknown, options: AskOptions<R> = {}): Promise<Answer<R>> {
+    const { returns = 'bytes', timeoutMs = 30_000, key, priority, headers, maxAttempts, signal, ...rest } = options;
+    refuseUnknown(rest);
+    checkReturns(returns);
+    topicPath(topic, queue); // checks the names
+    if (!(timeoutMs > 0 && timeoutMs <= MAX_TIMER_MS)) throw new RangeError('timeoutMs must be positive, and at most 24 days');
+    const id = newCallId();
+    const over = new AbortController();
+    const timer = setTimeout(() => over.abort(new DOMException(`no answer from queue ${queue} of ${topic} within ${timeoutMs}ms`, 'TimeoutError')), timeoutMs);
+    const limit = signal ? AbortSignal.any([signal, over.signal]) : over.signal;
+    let partition: number | undefined;
+    try {
+      const question = { key, priority, maxAttempts, id, ttlMs: timeoutMs, headers: { ...headers, [CALL_HEADER]: queue } };
+      const stored = await this.publish(topic, value, { ...question, signal: limit });
+      partition = stored.partition;
+      const status = await this.#waiter.wait({ topic, queue, partition, id, topic_id: stored.topicId }, limit, { isCall: true });
+      return answerOf(status, returns) as Answer<R>;
+    } catch (error) {
+      // If the job cannot be cancelled, it still expires at its timeout.
+      if (signal?.aborted) cancelJob(this.#http, { topic, queue, partition, id }, AbortSignal.timeout(WITHDRAW_TIMEOUT_MS)).catch(() => undefined);
+      throw error;
+    } finally {
+      clearTimeout(timer);
+    }
   }
 
   /** Runs jobs until `signal` aborts, or without it until SIGTERM or SIGINT, and then drains. */

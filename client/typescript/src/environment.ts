@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
-import { createSecureContext, getCACertificates, type SecureContext } from 'node:tls';
+import { createSecureContext, getCACertificates, type SecureContextOptions } from 'node:tls';
 
 /** Returns the present value of the header. */
 export type Authorization = () => string | undefined;
@@ -89,12 +89,16 @@ function blaming<T>(variable: string, load: () => T): T {
 }
 
 /** Returns nothing if Node's defaults apply. */
-export function tlsFromEnvironment(): SecureContext | undefined {
+export function tlsFromEnvironment(): SecureContextOptions | undefined {
   const { MILLRACE_TLS_CA: authority, MILLRACE_CLIENT_CERT: certificate, MILLRACE_CLIENT_KEY: key } = process.env;
   if (Boolean(certificate) !== Boolean(key)) throw new TypeError('MILLRACE_CLIENT_CERT and MILLRACE_CLIENT_KEY must be set together');
   const ca = authority && authority !== 'system' ? blaming('MILLRACE_TLS_CA', () => authoritiesWith(authority)) : undefined;
-  if (!certificate || !key) return ca && createSecureContext({ ca });
-  return blaming('MILLRACE_CLIENT_CERT', () => createSecureContext({ ca, cert: readFileSync(certificate), key: readFileSync(key) }));
+  if (!certificate || !key) return ca && { ca };
+  return blaming('MILLRACE_CLIENT_CERT', () => {
+    const pair = { cert: readFileSync(certificate, 'latin1'), key: readFileSync(key, 'latin1') };
+    createSecureContext(pair); // checks them
+    return { ca, ...pair };
+  });
 }
 
 /** The authority is trusted besides Node's, which a load balancer's certificate may need. */

@@ -48,6 +48,19 @@ export class NoWorkerError extends MillraceError {
   }
 }
 
+/**
+ * A call of `ask` has ended without an answer. `detail` has the reason, such as the handler's error. `state` is 'dead' if
+ * the handler has failed or its worker was lost, and 'acked' if only the answer could not be stored. Otherwise the call
+ * was cancelled, replaced or filtered, or has expired.
+ */
+export class CallError extends MillraceError {
+  override name = 'CallError';
+
+  constructor(readonly state: string, reason: string) {
+    super('CALL_FAILED', reason, 424);
+  }
+}
+
 /** The broker's refusal of a request, or of one item in it. */
 export interface Problem {
   status: number;
@@ -148,4 +161,4 @@ export function recognizeCopies(classes: Record<string, { prototype: object }>):
   }
 }
 
-recognizeCopies({ MillraceError, UnknownOutcomeError, BatchError, NoWorkerError, Dead, Release, RetryIn, Snooze });
+recognizeCopies({ MillraceError, UnknownOutcomeError, BatchError, CallError, NoWorkerError, Dead, Release, RetryIn, Snooze });

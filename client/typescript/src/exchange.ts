@@ -36,12 +36,16 @@ const DISPATCHER: unique symbol = Symbol.for('undici.globalDispatcher.1');
 const builtInFetch = String(globalThis.fetch).includes('internal/deps/undici') ? globalThis.fetch : undefined;
 const NEWLINE = 10;
 
+export function usesBuiltInFetch(): boolean {
+  return globalThis.fetch === builtInFetch;
+}
+
 /**
  * Returns the dispatcher below the global fetch, which is several times faster without fetch's streams. There is none
  * in Jest's sandbox or in other runtimes, and it is not used if the program has replaced fetch.
  */
 function globalDispatcher(): Dispatcher | undefined {
-  if (globalThis.fetch !== builtInFetch) return undefined;
+  if (!usesBuiltInFetch()) return undefined;
   const shared = globalThis as { [DISPATCHER]?: Dispatcher };
   if (!shared[DISPATCHER]) new Headers(); // makes Node load undici
   return shared[DISPATCHER];

@@ -17,6 +17,14 @@ export function isError(value: unknown): value is Error & { errors?: unknown } {
   return value instanceof Error || Error.isError(value);
 }
 
+/** An error that a handler returns counts as thrown. So does its class, which is a forgotten `new`. */
+export function unlessFailure(result: unknown): unknown {
+  if (isError(result)) throw result;
+  const isErrorClass = typeof result === 'function' && (result === Error || result.prototype instanceof Error);
+  if (isErrorClass) throw new TypeError(`the handler returned the class ${result.name}, without new`);
+  return result;
+}
+
 /** Returns the error, its causes, and the members of an AggregateError. */
 function chainOf(error: unknown): unknown[] {
   const chain = new Set([error]);

@@ -1,4 +1,5 @@
 // The application's code around each publish and each job.
+import { unlessFailure } from './failure.js';
 import { isFlow, type Step, stepsOf, withSteps } from './flow.js';
 import type { ActiveJob, Job, NewMessage } from './message.js';
 
@@ -51,7 +52,7 @@ async function publishSteps(hook: Hook, job: Job, result: unknown): Promise<unkn
 
 export function hooked(hook: Hook, handler: (job: ActiveJob) => unknown): (job: ActiveJob) => unknown {
   return job => {
-    const run = async (): Promise<unknown> => publishSteps(hook, job, await handler(job));
+    const run = async (): Promise<unknown> => publishSteps(hook, job, unlessFailure(await handler(job)));
     return hook.job ? around(next => hook.job?.(job, next), run) : run();
   };
 }

@@ -1,11 +1,12 @@
 // Requests with a bounded number of connections, failover and backoff.
 import { randomBytes } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
+import type { SecureContextOptions } from 'node:tls';
 
 import { abortable } from './abort.js';
 import { type Authorization, bearer, loginFromFile, refuseClearText, tlsFromEnvironment, warnOfUnusedLogin } from './environment.js';
 import { errorOf, MillraceError, type Problem, stillUnknown, UnknownOutcomeError } from './errors.js';
-import { Exchange, handshakeUnanswered, JSON_LINES, type LineReader, type Method } from './exchange.js';
+import { Exchange, handshakeUnanswered, JSON_LINES, type LineReader, type Method, usesBuiltInFetch } from './exchange.js';
 import type { Hook } from './hook.js';
 import { HttpsDispatcher } from './https.js';
 import { Limiter } from './limiter.js';
@@ -108,6 +109,10 @@ export class Transport {
   readonly timeoutMs: number;
   readonly logger: Logger;
   readonly nodes: Nodes;
+  readonly urls: readonly string[];
+  /** A private field, like the login, so that printing the client shows no secret. */
+  readonly #tls?: SecureContextOptions;
+  #lastAuthorization?: string;
   readonly #pool = new Limiter(POOL_SIZE);
   readonly #authorization: Authorization;
   readonly #https?: HttpsDispatcher;
@@ -132,9 +137,24 @@ export class Transport {
     this.#authorization = token === undefined && !fetch ? loginFromFile() : bearer(token);
     if (this.#authorization()) refuseClearText(list);
     if (token === undefined && fetch) warnOfUnusedLogin(message => logger.warn(message));
-    const tls = !fetch && list.some(isHttps) ? tlsFromEnvironment() : undefined;
-    this.#https = tls && new HttpsDispatcher(tls);
+    this.urls = list;
+    this.#tls = !fetch && list.some(isHttps) ? tlsFromEnvironment() : undefined;
+    this.#https = this.#tls && new HttpsDispatcher(this.#tls);
     this.#fetch = fetch;
+  }
+
+  get tls(): SecureContextOptions | undefined {
+    return this.#tls;
+  }
+
+  /** The header of the latest request. */
+  get lastAuthorization(): string | undefined {
+    return this.#lastAuthorization;
+  }
+
+  /** Whether another thread can reach the broker in the same way, which it cannot through the program's own fetch. */
+  get isPortable(): boolean {
+    return !this.#fetch && usesBuiltInFetch();
   }
 
   /** Retries until the timeout. A request that may have taken effect is repeated only if it is idempotent. */
@@ -209,6 +229,7 @@ export class Transport {
       'Content-Type': request.lines ? JSON_LINES : 'application/json',
     };
     const authorization = this.#authorization();
+    this.#lastAuthorization = authorization;
     if (authorization) headers.Authorization = authorization;
     if (request.onFirstLine) headers.Accept = `${JSON_LINES}, application/json`;
     if (request.attempt) headers['Millrace-Attempt'] = request.attempt;

@@ -1,7 +1,7 @@
 // Requests through node:https. Node's fetch cannot be given an authority or a client certificate without another package.
 import type { IncomingMessage } from 'node:http';
 import { Agent, request as httpsRequest } from 'node:https';
-import type { SecureContext } from 'node:tls';
+import { createSecureContext, type SecureContextOptions } from 'node:tls';
 
 import type { Dispatcher, Exchange, Outgoing } from './exchange.js';
 
@@ -11,8 +11,8 @@ const TIMEOUT_MS = 10_000;
 export class HttpsDispatcher implements Dispatcher {
   readonly #agent: Agent;
 
-  constructor(secureContext: SecureContext) {
-    this.#agent = new Agent({ secureContext, keepAlive: true, timeout: TIMEOUT_MS });
+  constructor(tls: SecureContextOptions) {
+    this.#agent = new Agent({ secureContext: createSecureContext(tls), keepAlive: true, timeout: TIMEOUT_MS });
   }
 
   dispatch({ origin, path, method, headers, body }: Outgoing, handler: Exchange): void {

@@ -1,11 +1,13 @@
 export type { QueueInfo, Redriven, RedriveOptions, ScheduleInfo, TopicInfo } from './admin.js';
+export type { Answer, AskOptions, Returns } from './ask.js';
 export * from './client.js';
-export { BatchError, Dead, MillraceError, NoWorkerError, Release, RetryIn, Snooze, UnknownOutcomeError } from './errors.js';
+export { BatchError, CallError, Dead, MillraceError, NoWorkerError, Release, RetryIn, Snooze, UnknownOutcomeError } from './errors.js';
 export type { Method } from './exchange.js';
 export { Batch, type Callback, Emit, type EmittedEvent, type Part, type Step, Then } from './flow.js';
 export type { Hook } from './hook.js';
 export type { ClientOptions, Logger } from './http.js';
 export type { ActiveJob, Content, Job, Message, MessageOptions, NewMessage, Page, Position, Priority, Published, Status } from './message.js';
+export { TOMBSTONE } from './message.js';
 export { Outbox, type OutboxOptions, type Statement } from './outbox.js';
 export type { Rewound, RewoundPartition, WithdrawnRewind } from './rewind.js';
 export type { SetHandler } from './sets.js';

@@ -1,14 +1,16 @@
 // One delivery: runs its handler, extends its lease, and decides how it is settled.
+import { isUtf8 } from 'node:buffer';
 import { performance } from 'node:perf_hooks';
 import { clearTimeout, setTimeout } from 'node:timers';
 import { isGeneratorObject } from 'node:util/types';
 
 import { FULL_TOPIC_DELAY_MS, fullTopicRefusal, handledTopic } from './emitting.js';
 import { Dead, MillraceError, Release, retriable, RetryIn, Snooze, withoutDetail } from './errors.js';
-import { chosenReason, describe, truncate } from './failure.js';
+import { chosenReason, describe, truncate, unlessFailure } from './failure.js';
 import { encodeFlow, isFlow, refuseFlowsIn } from './flow.js';
 import type { Logger } from './http.js';
-import { type ActiveJob, decodeMessage, type Job, type Status, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
+import type { Keeper } from './keeper.js';
+import { type ActiveJob, decodeMessage, type Job, type Status, TIMEOUT_HEADER, toBytes } from './message.js';
 import { isCallback } from './parts.js';
 import { type Delivery, type Holder, LEASE_ENDED, LIMIT_PREFIX, type Settlement, type Settler } from './settler.js';
 import { MAX_TIMER_MS } from './time.js';
@@ -19,6 +21,7 @@ export interface LeaseContext {
   handler: (job: ActiveJob, lease: Lease) => unknown;
   readParts: (job: Job) => Promise<Status[]>;
   settler: Settler;
+  keeper?: Keeper;
   logger: Logger;
   /** 0 = none. */
   timeoutMs: number;
@@ -40,6 +43,11 @@ function timeoutOf({ headers }: Job): number | undefined {
   const text = headers[TIMEOUT_HEADER];
   const ms = typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
   return ms > 0 && ms <= MAX_TIMER_MS ? ms : undefined;
+}
+
+function ackWith(receipt: string, result: Buffer): Settlement {
+  if (isUtf8(result)) return { receipt, action: 'ack', result: result.toString() };
+  return { receipt, action: 'ack', result_base64: result.toString('base64') };
 }
 
 // Node creates a controller's signal on first use, which costs more than the rest of a short job. The property is the
@@ -79,7 +87,12 @@ export class Lease implements Holder {
   #extendUntil = 0;
   /** When the request was sent that last gave the lease its length. */
   #confirmedAt = 0;
+  /** When the timeout of its handler ends. */
+  #timesOutAt = Infinity;
   #settled = false;
+  #concluded = false;
+  /** A limit has refused its settlement, which is not concluded yet. */
+  #waitsAtLimit = false;
   #drainOver = false;
   #extending = false;
   /** The latest text of the handler, and that of the last extension. */
@@ -99,23 +112,30 @@ export class Lease implements Holder {
     this.ends = performance.now() + visibilityMs;
   }
 
+  get needsLease(): boolean {
+    return this.held || this.#waitsAtLimit;
+  }
+
   get keptOverdue(): boolean {
     const now = performance.now();
     return now >= this.#confirmedAt + this.visibilityMs && now < this.keepUntil;
   }
 
-  /** `askedAt` is when the request for the job was sent. */
-  async run(askedAt: number): Promise<void> {
+  /** Begins to keep the lease. `askedAt` is when the request for the job was sent. */
+  hold(askedAt: number): void {
+    this.#confirmedAt = askedAt;
+    this.#keepFor(this.context.extendForMs);
+  }
+
+  async run(): Promise<void> {
     const { handler } = this.context;
     try {
       const job = jobOf(this.delivery, this.context.queue, this.#controller, text => this.#setProgress(text));
       this.timeoutMs = timeoutOf(job) ?? this.context.timeoutMs;
-      this.#confirmedAt = askedAt;
-      this.#keepFor(this.context.extendForMs);
       if (isCallback(job)) job.parts = await this.#readParts(job);
       if (!this.mayStart()) throw new Release();
       this.#startTimeout(this.timeoutMs);
-      const result = await handledTopic.run(job.topic, handler, job, this);
+      const result = unlessFailure(await handledTopic.run(job.topic, handler, job, this));
       if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');
       if (!this.#settled) this.#settle(this.#success(result));
     } catch (error) {
@@ -135,6 +155,7 @@ export class Lease implements Holder {
   /** Stops the job's timeout, and keeps its lease until its set starts. */
   waitForSet(): void {
     clearTimeout(this.#timeout);
+    this.#timesOutAt = Infinity;
     this.#keepFor(Infinity);
     this.#onCancelInSet = () => undefined; // mayStart then leaves it out
   }
@@ -157,7 +178,11 @@ export class Lease implements Holder {
   keep(): boolean {
     const now = performance.now();
     if (now >= Math.min(this.#extendUntil, this.keepUntil)) return false;
-    if (!this.#extending && now >= this.#confirmedAt + this.visibilityMs / 3) this.#extend();
+    this.#waitsAtLimit = true;
+    if (this.#extending) return true;
+    // A timer, because the next try of the settlement may take most of the lease, or get no answer.
+    clearTimeout(this.#renewal);
+    this.#renewal = setTimeout(() => this.#extend(), Math.max(1, this.#confirmedAt + this.visibilityMs / 3 - now));
     return true;
   }
 
@@ -166,7 +191,9 @@ export class Lease implements Holder {
     if (!error) {
       this.ends = performance.now() + this.visibilityMs;
       this.#confirmedAt = sentAt;
+      this.#tellKeeper();
     }
+    if (this.#waitsAtLimit && !error) this.keep();
     if (!this.held) return;
     if (!error) {
       this.#scheduleRenewal(sentAt);
@@ -185,6 +212,13 @@ export class Lease implements Holder {
     this.#extending = false;
   }
 
+  concluded(): void {
+    this.#concluded = true;
+    this.#waitsAtLimit = false;
+    clearTimeout(this.#renewal);
+    this.#tellKeeper();
+  }
+
   warn(what: string, error: unknown): void {
     const { topic, partition, offset, attempt } = this.delivery;
     this.context.logger.warn(`millrace: ${topic}/${partition}@${offset}, attempt ${attempt}: ${what}: ${String(error)}`);
@@ -195,10 +229,27 @@ export class Lease implements Holder {
     this.keepUntil = this.#extendUntil;
     clearTimeout(this.#renewal);
     if (!this.#extending) this.#scheduleRenewal(this.#confirmedAt);
+    this.#tellKeeper();
+  }
+
+  /** Is called whenever the times of the lease have changed. */
+  #tellKeeper(): void {
+    const { keeper } = this.context;
+    if (this.#concluded || this.keepUntil === 0) {
+      keeper?.forget(this);
+      return;
+    }
+    // A handler that outlasts its timeout loses its job, although nothing can stop it.
+    const until = this.#settled ? this.keepUntil : Math.min(this.keepUntil, this.#timesOutAt);
+    const { visibilityMs, reclaim, delivery: { receipt } } = this;
+    keeper?.note(this, { until, due: this.#confirmedAt + visibilityMs / 2, visibilityMs, reclaim, receipt });
   }
 
   #startTimeout(ms: number): void {
-    if (ms > 0) this.#timeout = setTimeout(() => this.#timeOut(ms), ms);
+    if (ms === 0) return;
+    this.#timeout = setTimeout(() => this.#timeOut(ms), ms);
+    this.#timesOutAt = performance.now() + ms;
+    this.#tellKeeper();
   }
 
   /** Counts from the request, because its answer may have waited while the process was blocked. */
@@ -258,6 +309,7 @@ export class Lease implements Holder {
     clearTimeout(this.#progressTimer);
     this.keepUntil = 0;
     this.reclaim = false; // a cancelled handler may return without having done its work
+    this.#tellKeeper();
     this.warn('the lease is lost, so the handler is cancelled', error);
     this.#cancel(error);
   }
@@ -294,6 +346,7 @@ export class Lease implements Holder {
     clearTimeout(this.#renewal);
     clearTimeout(this.#progressTimer);
     clearTimeout(this.#timeout);
+    this.#tellKeeper();
     this.context.settler.add(this, settlement);
   }
 
@@ -305,7 +358,7 @@ export class Lease implements Holder {
     try {
       refuseFlowsIn(result);
       const bytes = toBytes(result);
-      if (bytes.length <= MAX_RESULT_BYTES) return { receipt, action: 'ack', result: utf8.decode(bytes) };
+      if (bytes.length <= MAX_RESULT_BYTES) return ackWith(receipt, bytes);
       why = `the result has ${bytes.length} bytes, and the limit is ${MAX_RESULT_BYTES}`;
     } catch (error) {
       if (error instanceof Dead) throw error;

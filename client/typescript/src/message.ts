@@ -83,6 +83,8 @@ export interface Status extends Position {
   error?: string;
   /** The text or JSON of what its handler returned. */
   result?: string;
+  /** In place of `result`, if the handler has returned bytes that are not UTF-8. */
+  binaryResult?: Uint8Array;
   /** Why the result was not stored, for example because it was too large. */
   resultError?: string;
   /** Of a dead job, from `status`: the address of the job that a redrive made of it, such as emails/0@17. */
@@ -107,9 +109,10 @@ export interface Status extends Position {
   endedAt?: Date;
 }
 
-export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError' | 'redrivenTo' | 'supersededBy'> {
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'binaryResult' | 'resultError' | 'redrivenTo' | 'supersededBy'> {
   superseded_by?: number;
   redriven_to?: string;
+  result_base64?: string;
   result_error?: string;
   topic_id: string;
   next_attempt?: string;
@@ -127,6 +130,9 @@ export interface MessageJSON extends Bytes<'key' | 'value'> {
   headers: Bytes<'name' | 'value'>[];
   filter_header?: string;
 }
+
+/** The value that deletes a key from a compacted topic. */
+export const TOMBSTONE: unique symbol = Symbol.for('millrace.tombstone');
 
 /** The header that overrides a worker's timeout for one job. */
 export const TIMEOUT_HEADER = 'x-timeout-ms';
@@ -199,6 +205,7 @@ function bytesField(name: 'key' | 'value', value: unknown): string {
 }
 
 function valueField(value: unknown): string {
+  if (value === TOMBSTONE) return '"value":null';
   if (typeof value !== 'object' || ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) return bytesField('value', value);
   // The broker stores an object or array as it is written, but would decode a string, and take null for a tombstone.
   const json = toJSON(value);
@@ -208,6 +215,8 @@ function valueField(value: unknown): string {
 
 /** Returns the fields of a batch's line, without braces. */
 function encodeFields(value: unknown, key: Content['key'], headers: Content['headers'], id?: string): string {
+  // Kafka's clients delete a key that way.
+  if (value === null && key != null) throw new TypeError("to delete a key, publish TOMBSTONE instead of null; for JSON, publish 'null'");
   let fields = valueField(value);
   if (key != null) fields += `,${bytesField('key', key)}`;
   if (headers) fields += `,"headers":${toJSON(encodeHeaders(headers))}`;
@@ -284,6 +293,7 @@ export function decodeStatus(s: StatusJSON): Status {
   const { topic, queue, partition, offset, ticket, state, ended, attempts, error, result } = s;
   const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
   const status: Status = { topic, queue, partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
+  if (s.result_base64) status.binaryResult = Buffer.from(s.result_base64, 'base64');
   if (s.result_error) status.resultError = s.result_error;
   if (s.redriven_to) status.redrivenTo = s.redriven_to;
   if (s.superseded_by) status.supersededBy = s.superseded_by;

@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { isTooLarge } from './errors.js';
 import { around, copyMessage, type Hook } from './hook.js';
 import {
-  encodeMessage, headersWithTimeout, MAX_MESSAGE_BYTES, type MessageOptions, type NewMessage, PRIORITIES, toBytes,
+  encodeMessage, headersWithTimeout, MAX_MESSAGE_BYTES, type MessageOptions, type NewMessage, PRIORITIES, toBytes, TOMBSTONE,
 } from './message.js';
 import { refuseUnknown } from './options.js';
 import { wholeMs } from './time.js';
@@ -63,7 +63,7 @@ function checkSizes(value: unknown, options: MessageOptions, id: string): void {
   }
   checkSize('the headers, with the ID,', size, MAX_HEADERS_BYTES);
   if (options.key != null) size += checkSize('key', toBytes(options.key).length, MAX_KEY_BYTES);
-  checkSize('the message', size + toBytes(value).length, MAX_MESSAGE_BYTES);
+  if (value !== TOMBSTONE) checkSize('the message', size + toBytes(value).length, MAX_MESSAGE_BYTES);
 }
 
 /** Returns a line of a batch. It throws what it can now, because the relay finds a bad row only after the commit. */

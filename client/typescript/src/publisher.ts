@@ -7,13 +7,24 @@ import { handledTopic } from './emitting.js';
 import { isTooLarge, MillraceError, retriable } from './errors.js';
 import { topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
-import { encodeMessage, type MessageOptions, type NewMessage } from './message.js';
+import { encodeMessage, type MessageOptions, type NewMessage, toBytes } from './message.js';
+import { KeyOrder, Turn } from './order.js';
 
-/** A topic with unfinished batches. */
+/** A batch that joins single publishes. */
+interface Joint {
+  batch: PublishBatch;
+  turn: Turn;
+}
+
+/** A topic with unfinished turns. */
 interface Topic {
   requests: Limiter;
-  batches: number;
-  newest?: PublishBatch;
+  order: KeyOrder;
+  turns: number;
+  /** The newest batch that waits for no other. */
+  free?: Joint;
+  /** The newest one for messages whose keys are in earlier batches. It is apart, so that it holds up no other key. */
+  waiting?: Joint;
 }
 
 /** One request of a publishMany, in the compact form in which it waits for its turn. */
@@ -35,8 +46,13 @@ function entryOf(line: string, hasId: boolean, signal: AbortSignal | undefined, 
   return { line, bytes: sizeOf(line), hasId, signal, finish, finished: false };
 }
 
-/** Encodes all messages into requests. An invalid one gets its outcome instead. */
-function pack(messages: Iterable<NewMessage>, outcomes: Outcome[]): Packed[] {
+/** Keys with the same bytes have the same text. */
+function textOf(key: string | Uint8Array): string {
+  return typeof key === 'string' ? key : toBytes(key).toString();
+}
+
+/** Encodes all messages into requests, and collects their keys. An invalid one gets its outcome instead. */
+function pack(messages: Iterable<NewMessage>, outcomes: Outcome[], keys: Set<string>): Packed[] {
   const requests: Packed[] = [];
   const lines: string[] = [];
   const indexes: number[] = [];
@@ -63,6 +79,7 @@ function pack(messages: Iterable<NewMessage>, outcomes: Outcome[]): Packed[] {
     indexes.push(index);
     hasId.push(Boolean(message.id));
     bytes += size;
+    if (message.key != null) keys.add(textOf(message.key));
   }
   if (lines.length > 0) endRequest();
   return requests;
@@ -78,25 +95,46 @@ function keyOf(topic: string, handler?: string): string {
   return handler ? `handler/${topic}` : `other/${topic}`;
 }
 
+/** Adds a message to an open batch, and returns that. `earlier` has the previous message of its key. */
+function joinOpen({ free, waiting }: Topic, entry: Entry, earlier?: Turn): Joint | undefined {
+  const fitsFree = free && (!earlier || earlier === free.turn);
+  if (fitsFree && free.batch.add(entry)) return free;
+  const fitsWaiting = waiting && earlier && (earlier === waiting.turn || !waiting.turn.begun);
+  return fitsWaiting && waiting.batch.add(entry) ? waiting : undefined;
+}
+
 export class Publisher {
   readonly #topics = new Map<string, Topic>();
 
   constructor(private readonly http: Transport) {}
 
-  /** The message joins those of this turn of the event loop, and those that wait for a connection. */
+  /** The message joins those of this turn of the event loop, and those that wait for a connection or an earlier batch. */
   publish(name: string, value: unknown, options: MessageOptions & { signal?: AbortSignal }): Promise<Outcome> {
     const outcome = new Promise<Outcome>(resolve => {
       const entry = entryOf(encodeMessage(value, options, ['signal']), Boolean(options.id), options.signal, resolve);
-      const handler = handlerOf(name);
-      const key = keyOf(name, handler);
-      if (this.#topics.get(key)?.newest?.add(entry)) return;
-      const batch = new PublishBatch(this.http, topicPath(name), handler);
-      const topic = this.#enter(key);
-      batch.add(entry);
-      topic.newest = batch;
-      setImmediate(() => void this.#send(key, topic, batch));
+      this.#join(name, entry, options.key == null ? undefined : textOf(options.key));
     });
     return abortable(outcome, options.signal);
+  }
+
+  #join(name: string, entry: Entry, messageKey?: string): void {
+    const handler = handlerOf(name);
+    const key = keyOf(name, handler);
+    let topic = this.#topics.get(key);
+    const earlier = messageKey === undefined ? undefined : topic?.order.latest(messageKey);
+    let joint = topic && joinOpen(topic, entry, earlier);
+    if (!topic || !joint) {
+      joint = { batch: new PublishBatch(this.http, topicPath(name), handler), turn: new Turn() };
+      joint.batch.add(entry);
+      topic = this.#enter(key);
+      topic[earlier ? 'waiting' : 'free'] = joint;
+      this.#sendSoon(key, topic, joint);
+    }
+    if (messageKey !== undefined) topic.order.add(joint.turn, messageKey);
+  }
+
+  #sendSoon(key: string, topic: Topic, { batch, turn }: Joint): void {
+    setImmediate(() => void batch.send(topic.requests, turn).then(() => this.#leave(key, topic, turn)));
   }
 
   /**
@@ -109,34 +147,43 @@ export class Publisher {
     const handler = handlerOf(name);
     const key = keyOf(name, handler);
     const outcomes: Outcome[] = [];
-    const requests = pack(messages, outcomes);
+    const messageKeys = new Set<string>();
+    const requests = pack(messages, outcomes, messageKeys);
+    const topic = this.#enter(key);
+    const turn = new Turn();
+    for (const messageKey of messageKeys) topic.order.add(turn, messageKey);
+    // This turn may wait for that batch, which therefore must not come to wait for this turn.
+    if (messageKeys.size > 0) topic.waiting = undefined;
     let outage: Outcome | undefined;
-    for (let request = requests.shift(); request; request = requests.shift()) {
-      const batch = new PublishBatch(this.http, path, handler);
-      const lines = request.lines.toString().split('\n');
-      for (const [i, index] of request.indexes.entries()) {
-        const finish = (outcome: Outcome): void => {
-          outcomes[index] = outcome;
-          if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
-        };
-        batch.add(entryOf(lines[i] as string, request.hasId[i] as boolean, signal, finish));
+    try {
+      for (let request = requests.shift(); request; request = requests.shift()) {
+        const batch = new PublishBatch(this.http, path, handler);
+        const lines = request.lines.toString().split('\n');
+        for (const [i, index] of request.indexes.entries()) {
+          const finish = (outcome: Outcome): void => {
+            outcomes[index] = outcome;
+            if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
+          };
+          batch.add(entryOf(lines[i] as string, request.hasId[i] as boolean, signal, finish));
+        }
+        if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
+        else await abortable(batch.send(topic.requests, turn), signal);
       }
-      if (outage) batch.finishAll(outage); // or each batch would be retried for the whole timeout
-      else await abortable(this.#send(key, this.#enter(key), batch), signal);
+    } finally {
+      void this.#leave(key, topic, turn);
     }
     return outcomes;
   }
 
   #enter(key: string): Topic {
-    const topic = this.#topics.get(key) ?? { requests: new Limiter(REQUESTS_PER_TOPIC), batches: 0 };
-    this.#topics.set(key, topic);
-    topic.batches++;
+    const topic = this.#topics.getOrInsertComputed(key, () => ({ requests: new Limiter(REQUESTS_PER_TOPIC), order: new KeyOrder(), turns: 0 }));
+    topic.turns++;
     return topic;
   }
 
-  async #send(key: string, topic: Topic, batch: PublishBatch): Promise<void> {
-    await batch.send(topic.requests);
-    topic.batches--;
-    if (topic.batches === 0) this.#topics.delete(key);
+  async #leave(key: string, topic: Topic, turn: Turn): Promise<void> {
+    await topic.order.finish(turn);
+    topic.turns--;
+    if (topic.turns === 0) this.#topics.delete(key);
   }
 }

@@ -5,7 +5,7 @@ import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
 
 import { handledTopic } from './emitting.js';
 import { Release } from './errors.js';
-import { isError } from './failure.js';
+import { unlessFailure } from './failure.js';
 import type { Logger, Transport } from './http.js';
 import { GRACE_MS, type Lease } from './lease.js';
 import type { ActiveJob } from './message.js';
@@ -77,13 +77,13 @@ async function resultOf(entry: unknown): Promise<unknown> {
     if (result.status === 'rejected') throw result.reason;
     result = result.value;
   }
-  if (isError(result)) throw result;
-  return result;
+  return unlessFailure(result);
 }
 
 /** `given` is the handler's copy of `jobs`. */
 async function outcomesOf(returned: unknown, jobs: ActiveJob[], given: ActiveJob[]): Promise<Outcome[]> {
   if (returned === undefined || returned === null) return jobs.map(() => ({ status: 'fulfilled', value: undefined }));
+  unlessFailure(returned);
   if (!Array.isArray(returned)) throw new TypeError('the handler of a set must return nothing or an array');
   const outcomes = await Promise.allSettled(Array.from(returned, resultOf));
   if (outcomes.length !== jobs.length) throw new RangeError(`the handler returned ${outcomes.length} outcomes for ${jobs.length} jobs`);

@@ -27,6 +27,7 @@ export interface Settlement {
   delay?: string;
   visibility?: string;
   result?: string;
+  result_base64?: string;
   result_error?: string;
   progress?: string;
   /** The member "then", "batch" or "publish", as JSON. */
@@ -48,12 +49,16 @@ export interface Holder {
   readonly delivery: Delivery;
   /** False once the handler has an outcome, or the lease is lost. */
   readonly held: boolean;
-  /** Extends the lease, if that is due, while its settlement waits. Returns false if it cannot be kept. */
+  /** Whether its handler runs, or its settlement waits at a limit. */
+  readonly needsLease: boolean;
+  /** Keeps extending the lease while its settlement waits. Returns false if it cannot be kept. */
   keep(): boolean;
   /** Reports the outcome of an extension that was sent at this time. */
   extended(sentAt: number, error?: MillraceError): void;
   /** Reports that an extension was no longer needed, and gets no outcome. */
   extensionDropped(): void;
+  /** Reports that its settlement needs no further request. */
+  concluded(): void;
   warn(what: string, error: unknown): void;
 }
 
@@ -87,8 +92,8 @@ export const LIMIT_PREFIX = 'a limit refused the settlement: ';
 const MAX_PLAIN_RESULT_BYTES = 1000;
 
 /** Whether it stores more than a snooze does, so that a limit may refuse it and accept a snooze. */
-function needsRoom({ flow, result = '' }: Settlement): boolean {
-  return flow !== undefined || Buffer.byteLength(result) > MAX_PLAIN_RESULT_BYTES;
+function needsRoom({ flow, result = '', result_base64 = '' }: Settlement): boolean {
+  return flow !== undefined || Buffer.byteLength(result) + Buffer.byteLength(result_base64, 'base64') > MAX_PLAIN_RESULT_BYTES;
 }
 
 function encodeItem({ settlement }: Item): string {
@@ -215,6 +220,7 @@ export class Settler {
         this.#unsettled.delete(item.holder);
         this.#redelivered.delete(item.holder);
         this.#limited.delete(item.holder);
+        item.holder.concluded();
       }
     }
     this.#retry(again);
@@ -231,7 +237,7 @@ export class Settler {
   }
 
   #isNeeded({ holder, settlement }: Item): boolean {
-    return settlement.action !== 'extend' || holder.held || this.#limited.has(holder);
+    return settlement.action !== 'extend' || holder.needsLease;
   }
 
   /**
@@ -242,7 +248,7 @@ export class Settler {
     const fresh = this.#queue[0]?.failures === 0;
     let size = 0;
     for (const [i, { settlement, failures }] of this.#queue.entries()) {
-      size += (settlement.result ?? settlement.flow ?? '').length;
+      size += (settlement.result ?? settlement.result_base64 ?? settlement.flow ?? '').length;
       const full = i === MAX_ITEMS || (i > 0 && size > MAX_SIZE);
       if (full || (failures === 0) !== fresh) return i;
     }
@@ -299,9 +305,10 @@ export class Settler {
       holder.warn('failed', item.settlement.reason);
       return false;
     }
-    if ((settlement.result ?? settlement.result_error) !== undefined && [400, 413].includes(error.status)) {
+    const result = settlement.result ?? settlement.result_base64;
+    if ((result ?? settlement.result_error) !== undefined && [400, 413].includes(error.status)) {
       item.settlement = { receipt, action };
-      if (settlement.result !== undefined) {
+      if (result !== undefined) {
         holder.warn('the job is acked without its result', error);
         item.settlement.result_error = `the result was refused: ${error.message}`;
       }

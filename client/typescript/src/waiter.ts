@@ -24,6 +24,8 @@ interface Selector {
 
 interface Wait {
   selector: Selector;
+  /** It stays named by its ID, because the caller may have no right to look it up by its position. */
+  isCall: boolean;
   signal?: AbortSignal;
   onProgress?: (status: Status) => void;
   /** The last status that `onProgress` got. */
@@ -93,9 +95,9 @@ export class Waiter {
 
   constructor(private readonly http: Transport) {}
 
-  wait(selector: Selector, signal?: AbortSignal, onProgress?: Wait['onProgress']): Promise<Status> {
+  wait(selector: Selector, signal: AbortSignal | undefined, { onProgress, isCall = false }: Partial<Pick<Wait, 'onProgress' | 'isCall'>>): Promise<Status> {
     const { promise: ended, resolve, reject } = Promise.withResolvers<Status>();
-    const wait: Wait = { selector, signal, onProgress, resolve, reject, tries: 0 };
+    const wait: Wait = { selector, isCall, signal, onProgress, resolve, reject, tries: 0 };
     this.#enqueue(wait);
     return abortable(ended, signal, () => this.#abort(wait, signal?.reason));
   }
@@ -220,7 +222,7 @@ export class Waiter {
     }
     // During the wait, the topic may forget an ID or be replaced. The status may be that of a later step of a chain.
     const { topic, queue, id } = wait.selector;
-    wait.selector = selectorOf(status.topic ?? topic, status.queue ?? queue, status, status.chained ? undefined : id);
+    if (status.chained || !wait.isCall) wait.selector = selectorOf(status.topic ?? topic, status.queue ?? queue, status, status.chained ? undefined : id);
     this.#report(wait, status);
   }
 

@@ -8,6 +8,7 @@ import { isGeneratorFunction } from 'node:util/types';
 import { MillraceError, retriable } from './errors.js';
 import { hooked } from './hook.js';
 import { suggestsOverload, type Transport } from './http.js';
+import { Keeper } from './keeper.js';
 import { Lease, type LeaseContext } from './lease.js';
 import type { ActiveJob, Job } from './message.js';
 import { refuseUnknown } from './options.js';
@@ -20,6 +21,8 @@ import { backoff, limitMs, MAX_TIMER_MS, sleep } from './time.js';
 /** Multiplies the pauses between receives that an overloaded broker has refused. */
 const OVERLOAD_BACKOFF = 8;
 const LEAVE_TIMEOUT_MS = 1000;
+/** A slot's next job starts before the settlements of the last ones are confirmed. */
+const LEASES_PER_SLOT = 5;
 
 /** What it returns or resolves to is the job's result, or a flow. `work` also takes a function of an ActiveJob. */
 export type Handler = (job: Job) => unknown;
@@ -115,11 +118,13 @@ export class Worker {
       handler.isRefilling = () => this.#settler.queued || this.#refills > 0;
       jobHandler = (job, lease) => withHook(() => handler.join(job, lease))(job);
     }
+    const slots = this.#collector?.slots ?? concurrency;
     this.#context = {
       queue,
       handler: jobHandler,
       readParts: job => readParts(http, path, job, job.signal),
       settler: this.#settler,
+      keeper: extendForMs > 0 && http.isPortable ? new Keeper(http, path, LEASES_PER_SLOT * slots) : undefined,
       logger: http.logger,
       timeoutMs: Math.min(limitMs('timeoutMs', timeoutMs), MAX_TIMER_MS),
       extendForMs,
@@ -143,6 +148,7 @@ export class Worker {
     this.#wake();
     await new Promise<void>(resolve => (this.#onDrained = resolve));
     clearTimeout(this.#drain);
+    this.#context.keeper?.close();
     await this.#leave();
     if (this.#failure) throw this.#failure;
   }
@@ -243,6 +249,7 @@ export class Worker {
     if (this.#responses++ === 0) void this.#collector?.warnOfSettings(this.http, this.path, this.queue); // the queue exists now
     const retries = messages?.some(delivery => delivery.attempt > 1);
     const overdue = retries ? [...this.#running, ...this.#settler.unsettled].filter(held => held.keptOverdue) : [];
+    const accepted: Lease[] = [];
     for (const delivery of messages ?? []) {
       const lease = new Lease(this.#context, delivery, visibility_seconds * 1000, this.#responses);
       this.#receiveWaitMs = MIN_RECEIVE_WAIT_MS;
@@ -252,8 +259,10 @@ export class Worker {
         lease.release();
       } else {
         this.#running.add(lease);
-        void lease.run(askedAt);
+        lease.hold(askedAt);
+        accepted.push(lease);
       }
     }
+    for (const lease of accepted) void lease.run(); // only now, because the first handler may block
   }
 }

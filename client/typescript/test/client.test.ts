@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { type BatchError, Client, type Hook, type Job, Outbox, Snooze } from 'millrace-client';
+import { type BatchError, Client, Dead, type Hook, type Job, Outbox, Release, Snooze, TOMBSTONE } from 'millrace-client';
 
 import './admin.test.js';
 import './emit.test.js';
@@ -252,9 +252,82 @@ await test('a hung job is cancelled with its lease', async () => {
 });
 
 await test('a value is stored as its JSON', async () => {
-  const values = [null, new Date(0), { toJSON: () => '1.10' }, ['\ud800'], ['\n\u2028\0'], {}, 1.5];
+  const values = [[null], new Date(0), { toJSON: () => '1.10' }, ['\ud800'], ['\n\u2028\0'], {}, 1.5];
   await client.publishMany('json', values.map(value => ({ value, key: 'k' })));
   assert.deepEqual((await client.read('json')).messages.map(m => m.text()), values.map(value => JSON.stringify(value)));
+});
+
+await test('only a tombstone deletes a key', async () => {
+  await assert.rejects(client.publish('tombstones', null, { key: 'k' }), /TOMBSTONE/);
+  await client.publish('tombstones', TOMBSTONE, { key: 'k' });
+  await client.publish('tombstones', null);
+  const stored = (await client.read('tombstones')).messages.map(m => [m.key, m.tombstone, m.text()]);
+  assert.deepEqual(new Set(stored), new Set([['k', true, ''], [undefined, false, 'null']]));
+});
+
+await test('a returned failure counts as thrown', async () => {
+  let seen = 0;
+  const watched = new Client({ logger: { warn: () => undefined }, hook: { job: (_, next) => next().catch(() => seen++) } });
+  const job = await client.publish('returned', 'a');
+  const failures = [[new Dead('bad'), 'dead'], [new Error(), 'dead'], [Release, 'dead'], [new Snooze(600_000), 'retrying']] as const;
+  for (const [number, [failure, state]] of failures.entries()) {
+    for (const kind of ['plain', 'watched', 'set']) {
+      const queue = `${number}-${kind}`;
+      const stop = new AbortController();
+      const handler = (): never => {
+        stop.abort();
+        return failure as never;
+      };
+      await client.ensureQueue('returned', queue, { max_attempts: 1 });
+      if (kind === 'set') await client.workMany('returned', queue, handler, { signal: stop.signal });
+      else await (kind === 'plain' ? client : watched).work('returned', queue, handler, { signal: stop.signal });
+      assert.equal((await client.status('returned', queue, job)).state, state, queue);
+    }
+  }
+  assert.equal(seen, failures.length);
+});
+
+await test('a blocked event loop keeps its leases, but not beyond the timeout', async () => {
+  const block = async (topic: string, visibility: number, timeoutMs: number) => {
+    await client.ensureQueue(topic, 'q', { visibility, max_attempts: 1 });
+    const jobs = await client.publishMany(topic, [{ value: 'blocks', key: 'k' }, { value: 'waits', key: 'k' }]);
+    const stop = new AbortController();
+    const working = client.work(topic, 'q', job => {
+      if (job.text() === 'blocks') Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, visibility + 2000);
+    }, { concurrency: 2, timeoutMs, signal: stop.signal });
+    const statuses = await Promise.all(jobs.map(job => client.wait(topic, 'q', job)));
+    stop.abort();
+    await working;
+    return statuses.map(({ state, error }) => error ?? state);
+  };
+  assert.deepEqual(await block('blocked', 6000, 0), ['acked', 'acked']);
+  assert.match((await block('blocked-too-long', 2000, 500))[0] ?? '', /lease lost/);
+});
+
+await test('a call is typed, needs no right to read, and ends with its caller', async () => {
+  await client.ensureQueue('calls', 'q');
+  const givenUp = new AbortController();
+  const abandoned = client.ask('calls', 'q', 0, { timeoutMs: 3_600_000, signal: givenUp.signal });
+  const [question] = (await client.follow('calls').next()).value?.messages ?? [];
+  givenUp.abort();
+  await assert.rejects(abandoned, { name: 'AbortError' });
+  assert.equal((await client.wait('calls', 'q', String(question?.headers['x-message-id']))).state, 'cancelled');
+
+  const caller = new Client({ token: process.env.CALLER_TOKEN });
+  const calls: Promise<number>[] = []; // so many that their streams are replaced
+  for (let n = 0; n < 40; n++) {
+    calls.push(caller.ask('calls', 'q', n, { returns: Number }));
+    await sleep(10);
+  }
+  const stop = new AbortController();
+  const working = client.work('calls', 'q', job => 2 * (job.json() as number), { signal: stop.signal });
+  assert.deepEqual(await Promise.all(calls), calls.map((_, n) => 2 * n));
+  const text: string = await caller.ask('calls', 'q', 2, { returns: 'text' });
+  assert.equal(text, '4');
+  await assert.rejects(caller.ask('calls', 'q', 'no JSON'), { name: 'CallError', state: 'dead', detail: /^SyntaxError/ });
+  await assert.rejects(caller.read('calls'), { code: 'DENIED' });
+  stop.abort();
+  await working;
 });
 
 await test('computed durations', async () => {

@@ -8,11 +8,12 @@ import { Batch, BatchError, Client, Dead, NoWorkerError, Release, RetryIn, Snooz
 
 interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number; match?: string; size?: number; wait?: number }
 interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number; max_attempts?: number } }
-interface End { job: number; verb: string; text: string; seconds: number; steps?: string[]; topic?: string }
+interface End { job: number; verb: string; text: string; seconds: number; bytes?: string; steps?: string[]; topic?: string }
 interface LoadArgs { queue: string; concurrency: number; size: number; deliveries: number; end: End; step: string }
 type Send = (event: object) => void;
 type Call = { urls: string[]; keep: boolean } & (
   | { method: 'publish' | 'schedule'; args: PublishArgs }
+  | { method: 'ask'; args: PublishArgs & { timeout: number } }
   | { method: 'publish_many'; args: { bulk: boolean; messages: PublishArgs[] } }
   | { method: 'wait_many'; args: { queue: string; jobs: Position[] } }
   | { method: 'request'; args: { method: Method; path: string; body?: object } }
@@ -52,7 +53,7 @@ async function publishMany(client: Client, bulk: boolean, messages: PublishArgs[
   });
 }
 
-function finish({ verb, text, seconds, steps = [], topic }: End): unknown {
+function finish({ verb, text, seconds, bytes, steps = [], topic }: End): unknown {
   const others = steps.slice(0, -1).map(value => ({ value }));
   const last = { value: steps.at(-1) };
   if (verb === 'then') return new Then({ ...last, topic }, { also: others.map(step => ({ ...step, topic })) });
@@ -63,7 +64,7 @@ function finish({ verb, text, seconds, steps = [], topic }: End): unknown {
   if (verb === 'snooze') throw new Snooze(seconds * 1000, text);
   if (verb === 'dead') throw new Dead(text);
   if (verb === 'release') throw new Release();
-  return text || undefined;
+  return bytes ? Buffer.from(bytes, 'base64') : text || undefined;
 }
 
 function finishSet(ends: End[]): unknown[] {
@@ -140,6 +141,10 @@ async function run({ urls, keep, method, args }: Call, lines: Interface, send: S
   switch (method) {
     case 'publish':
       return client.publish('t', valueOf(args), optionsOf(args));
+    case 'ask': {
+      const { key, max_attempts: maxAttempts } = args.options;
+      return Buffer.from(await client.ask('t', 'q', valueOf(args), { key, maxAttempts, timeoutMs: args.timeout * 1000 })).toString('base64');
+    }
     case 'schedule':
       return client.ensureSchedule('t', String(args.options.key), valueOf(args), { ...args.options, everyMs: 1000 });
     case 'publish_many':

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { trace } from '@opentelemetry/api';
 import { InMemorySpanExporter, NodeTracerProvider, type ReadableSpan, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
-import { Client, drainOutbox, Emit, type MessageOptions, Outbox, RetryIn } from 'millrace-client';
+import { Client, drainOutbox, Emit, type MessageOptions, Outbox, RetryIn, TOMBSTONE } from 'millrace-client';
 import { tracing } from 'millrace-client/tracing';
 import pg from 'pg';
 
@@ -39,7 +39,7 @@ await test('the relay publishes the committed rows as a client would', async () 
   const messages: [unknown, MessageOptions][] = [
     [{ é: '\0\ud800', at: new Date() }, { key: 'c-17', id: 'é"', headers: { type: 'sale', raw: Uint8Array.of(255) } }],
     [Uint8Array.of(255, 0), { key: Uint8Array.of(254), id: 'bytes', priority: 'high', jobTimeoutMs: 5000, maxAttempts: 3 }],
-    [null, { key: '', id: 'null', ttlMs: 3_600_000, delayMs: -1 }],
+    [TOMBSTONE, { key: '', id: 'null', ttlMs: 3_600_000, delayMs: -1 }],
     ['', { id: 'empty' }],
   ];
   await client.ensureQueue('relayed', 'q');

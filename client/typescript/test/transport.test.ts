@@ -108,6 +108,47 @@ await test('the parts of a batch keep their order through a retry', async () => 
   assert.deepEqual(ids, ['a', 'b', 'c']);
 });
 
+await test('a key keeps its order through slow and refused requests', async () => {
+  const last = new Map<string, number>();
+  const overtaken: string[] = [];
+  let requests = 0;
+  const client = clientOf(async (_, body) => {
+    const number = ++requests;
+    for (let turns = (number * 7) % 11; turns > 0; turns--) await turn();
+    if (number % 5 === 1) return problem(503, 'NOT_LEADER');
+    for (const line of body.split('\n')) {
+      const { key, value: [n] } = JSON.parse(line) as { key: string; value: [number] };
+      if (n < (last.get(key) ?? 0)) overtaken.push(line);
+      last.set(key, n);
+    }
+    return stored(body);
+  });
+  const calls: Promise<unknown>[] = [];
+  for (let n = 0; n < 300; n++) {
+    const key = `k${n % 7}`;
+    if (n % 40 === 5) calls.push(client.publishMany('t', [key, 'k0'].map(each => ({ value: [n], key: each }))));
+    else calls.push(client.publish('t', [n], { key }));
+    if (n % 3 === 0) await turn();
+  }
+  await Promise.all(calls);
+  assert.deepEqual(overtaken, []);
+});
+
+await test('a stuck key holds up no other', async () => {
+  const unstick = new AbortController();
+  const client = clientOf(async (_, body) => {
+    if (body.includes('stuck')) await never(unstick.signal).catch(String);
+    return stored(body);
+  });
+  const stuck = [client.publish('t', 1, { key: 'stuck' })];
+  await turn();
+  await turn();
+  stuck.push(client.publish('t', 2, { key: 'stuck' }));
+  await client.publish('t', 3, { key: 'other' });
+  unstick.abort();
+  await Promise.all(stuck);
+});
+
 await test('publishMany stops at an outage, and reports each message', async () => {
   const client = clientOf(() => problem(503, 'NO_QUORUM'), { timeoutMs: 10 });
   const error = await client.publishMany('t', times(12_000, i => ({ value: i || undefined }))).catch((thrown: unknown) => thrown);
@@ -395,6 +436,26 @@ await test('a lease is extended for as long as its handler runs', async t => {
     }
   }, { signal: stop.signal });
   assert.equal(extended, 2);
+});
+
+await test('a lease is extended while a settlement that a limit has refused gets no answer', { timeout: 60_000 }, async () => {
+  const messages = [{ topic: 't', partition: 0, offset: 0, timestamp: '', headers: [], value: 'a', receipt: 'r', attempt: 1 }];
+  const refusals = [{ error: { status: 429, code: 'THROTTLED', detail: 'full' } }];
+  const stop = new AbortController();
+  let extensions = 0;
+  const client = clientOf((url, body, signal) => {
+    if (!url.pathname.endsWith('/settle')) return json({ messages: messages.splice(0), visibility_seconds: 3 });
+    const { items } = JSON.parse(body) as { items: { action: string }[] };
+    extensions += items.filter(item => item.action === 'extend').length;
+    if (refusals.length > 0) return json({ results: refusals.splice(0) });
+    const hangs = extensions < 2 && items.every(item => item.action === 'ack');
+    return hangs ? never(signal) : json({ results: items.map(() => ({})) });
+  });
+  await client.work('t', 'q', () => {
+    stop.abort();
+    return 'x'.repeat(2000);
+  }, { signal: stop.signal });
+  assert.ok(extensions >= 2);
 });
 
 await test('uploads that share a slow link get more time than a small request', async () => {

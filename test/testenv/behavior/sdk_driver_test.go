@@ -41,13 +41,14 @@ type ending struct {
 	Verb    string  `json:"verb"`
 	Text    string  `json:"text"`
 	Seconds float64 `json:"seconds"`
+	Bytes   []byte  `json:"bytes,omitempty"` // a result that is not UTF-8
 
 	Steps []string `json:"steps,omitempty"` // of a flow; the handle follows the last
 	Topic string   `json:"topic,omitempty"` // of the successors
 }
 
 func (d sdkDriver) asInterface() Interface {
-	in := Interface{Column: "Python, TypeScript", Driver: d, Status: d.status, Declare: d.declare, Handlers: true, Flows: true,
+	in := Interface{Column: "Python, TypeScript", Driver: d, Status: d.status, Ask: d.ask, Declare: d.declare, Handlers: true, Flows: true,
 		Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
 	for _, method := range []string{"publish", "schedule"} {
 		in.Routes = append(in.Routes,
@@ -217,6 +218,8 @@ func endingOf(job int, w Worker, step Step) ending {
 		return ending{Job: job, Verb: "batch", Steps: append(slices.Clone(step.Batch.Parts), step.Batch.Callback)}
 	case step.Result == Snooze:
 		return ending{Job: job, Verb: "snooze", Text: Reason, Seconds: w.Snooze.Seconds()}
+	case !utf8.ValidString(step.Returns):
+		return ending{Job: job, Verb: "return", Bytes: []byte(step.Returns)}
 	case step.Result == Ack && w.Results:
 		return ending{Job: job, Verb: "return", Text: cmp.Or(step.Returns, ResultText)}
 	case step.Result == Ack:
@@ -260,6 +263,14 @@ func (d sdkDriver) status(ctx context.Context, e Endpoint, l Lookup) (status Sta
 	}
 	err = d.call(ctx, e, "status", args, &status, nil)
 	return status, err
+}
+
+func (d sdkDriver) ask(ctx context.Context, e Endpoint, q Question) (string, error) {
+	args := publishArgs(Message{Key: q.Key, Value: q.Value, MaxAttempts: q.MaxAttempts})
+	args["timeout"] = q.Timeout.Seconds()
+	var answer []byte
+	err := d.call(ctx, e, "ask", args, &answer, nil)
+	return string(answer), err
 }
 
 func (d sdkDriver) request(ctx context.Context, e Endpoint, method, path string, body fields, result any) error {

@@ -119,8 +119,11 @@ func (k sdk) testOwn(t *testing.T) {
 	binary, data := system.Binary(t), t.TempDir()
 	output(t, exec.Command(binary, "user", "add", "root", "--role", "admin", "--data-dir", data))
 	token := output(t, exec.Command(binary, "user", "token", "root", "--data-dir", data))
+	output(t, exec.Command(binary, "user", "add", "caller", "--role", "producer", "--data-dir", data))
+	output(t, exec.Command(binary, "acl", "add", "caller", "describe", "group:q", "--data-dir", data))
+	callerToken := output(t, exec.Command(binary, "user", "token", "caller", "--data-dir", data))
 	server := system.Serve(t, binary, "server", "--data-dir", data, "--auth", "on", "--listen", anyPort, "--api", anyPort, "--http", "off")
-	output(t, k.command([]string{"MILLRACE_URL=http://" + server.API, "MILLRACE_TOKEN=" + token}, k.tests))
+	output(t, k.command([]string{"MILLRACE_URL=http://" + server.API, "MILLRACE_TOKEN=" + token, "CALLER_TOKEN=" + callerToken}, k.tests))
 }
 
 // testOutbox gives the tests of the outbox a broker, a database and the relay's program.

@@ -18,7 +18,7 @@ from django.utils.json import normalize_json
 
 from .._command import configure_logging
 from .._early_id import RESULT_HEADER
-from .._errors import Dead, MillraceError, Release, Snooze
+from .._errors import Dead, MillraceError, Release, Snooze, raise_if_failure
 from .._flows import Flow, refuse_steps_in
 from .._http import topic_path
 from .._outcome import set_reason, task_result
@@ -115,6 +115,7 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
             value = _call_async(job, functools.partial(result.task.acall, *context, *result.args, **result.kwargs))
         else:
             value = result.task.call(*context, *result.args, **result.kwargs)
+        raise_if_failure(value)
         continues = isinstance(value, Flow)
         return_value = None if continues else _normalize(value)
     except BaseException as error:

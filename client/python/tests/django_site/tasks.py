@@ -33,6 +33,8 @@ def record(signal: object, task_result: TaskResult[..., Any], **_: object) -> No
 
 @task
 def echo(value: object) -> object:
+    if value == "a failure":
+        return millrace.Dead("returned")
     return {1} if value == "a set" else value
 
 

@@ -31,9 +31,9 @@ def alternatives(hint: object) -> Iterator[str]:
 
 
 def function_facts(name: str, function: Callable[..., object]) -> Iterator[str]:
-    asynchronous = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
-    yield f"{name} is {'async' if asynchronous else 'blocking'}"
     hints = typing.get_type_hints(function)
+    asynchronous = inspect.iscoroutinefunction(function) or typing.get_origin(hints.get("return")) is AsyncGenerator
+    yield f"{name} is {'async' if asynchronous else 'blocking'}"
     required = []
     for position, p in enumerate(list(inspect.signature(function).parameters.values())[1:]):
         label = p.name

@@ -1,0 +1,90 @@
+"""Keeps a worker's leases while a handler holds the GIL, which stops all of the worker's threads.
+
+The worker notes each lease in a table in shared memory. A small child process, which runs _keeper_main.py, extends
+those that the worker has failed to extend in time. So a job costs no system call, and the child normally sends nothing.
+"""
+
+import contextlib
+import json
+import mmap
+import os
+import subprocess
+import sys
+import tempfile
+from typing import IO
+
+from . import _keeper_main
+from ._keeper_main import ROW, Row
+from ._threads import log
+from ._types import Fields
+
+
+class Keeper:
+    """The worker's side. It is used under the worker's lock."""
+
+    def __init__(self, connection: Fields, queue_path: str, rows: int) -> None:
+        """`connection` is from `Access.portable`."""
+        self._settings = {"connection": connection, "queue_path": queue_path}
+        self._rows = rows
+        self._started = False
+        self._table: mmap.mmap | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._used: dict[object, int] = {}  # the number of each lease's row
+        self._free: list[int] = []  # rows that were used before; reusing them keeps the child's scan short
+
+    def note(self, lease: object, row: Row) -> None:
+        """Adds or updates a lease. The first one starts the child, so that an idle worker needs none."""
+        if not self._started:
+            self._start()
+        number = self._used.get(lease)
+        if number is None:
+            number = self._free.pop() if self._free else len(self._used)
+        if self._table is not None and number < self._rows:
+            self._used[lease] = number
+            ROW.pack_into(self._table, number * ROW.size, *row)
+
+    def forget(self, lease: object) -> None:
+        number = self._used.pop(lease, None)
+        if self._table is not None and number is not None:
+            _keeper_main.UNTIL.pack_into(self._table, number * ROW.size, 0)
+            self._free.append(number)
+
+    def close(self) -> None:
+        self._started = True
+        if self._process:
+            self._process.kill()
+            self._process.wait()
+        if self._table is not None:
+            self._table.close()
+            self._table = None
+
+    def _start(self) -> None:
+        self._started = True
+        try:
+            with _anonymous_file() as file:
+                file.truncate(self._rows * ROW.size)
+                self._table = mmap.mmap(file.fileno(), 0)
+                self._process = self._spawn(file)
+        except OSError as error:
+            log.warning(
+                "a handler that holds the GIL may lose its job, because no process can extend leases: %s", error
+            )
+
+    def _spawn(self, table: IO[bytes]) -> subprocess.Popen[bytes]:
+        # In a frozen or embedded program, sys.executable would start the application again.
+        if not os.path.basename(sys.executable or "").lower().startswith("python"):
+            raise OSError(f"{sys.executable!r} is not a Python interpreter")
+        command = [sys.executable, "-S", "-P", _keeper_main.__file__]
+        # The standard streams are the files that every system passes on. Its own session keeps Ctrl-C away.
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=table, start_new_session=True)
+        assert process.stdin
+        path = [os.path.dirname(os.path.dirname(__file__)), *map(str, sys.path)]
+        with contextlib.suppress(BrokenPipeError), process.stdin:  # the child has printed why it has ended
+            process.stdin.write(json.dumps({**self._settings, "path": path, "worker": os.getpid()}).encode())
+        return process
+
+
+def _anonymous_file() -> IO[bytes]:
+    if hasattr(os, "memfd_create"):  # a container may have no writable folder
+        return open(os.memfd_create("millrace-leases"), "r+b")
+    return tempfile.TemporaryFile()
