@@ -49,7 +49,6 @@ func (body jsonRequest) check() error {
 	d := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowDuplicateNames(true))
 	for values := 0; values <= maxFields; {
 		container, position := d.StackIndex(d.StackDepth())
-		isName := container == '{' && position%2 == 0
 		token, err := d.ReadToken()
 		switch {
 		case err == nil:
@@ -58,7 +57,9 @@ func (body jsonRequest) check() error {
 		default:
 			return nil
 		}
-		if !isName && token.Kind() != ']' {
+		isMemberValue := container == '{' && position%2 == 1 // names and values alternate
+		isElement := container == '[' && token.Kind() != ']'
+		if isMemberValue || isElement {
 			values++
 		}
 	}
