@@ -1,3 +1,5 @@
+//go:build !skiplong
+
 package queue
 
 import (
