@@ -49,9 +49,9 @@ func (b *Batch) fitting(whole uint64) uint64 {
 // refused as too large. It aims at half of what would have fitted, so a loop that goes on gets a batch that it can
 // commit.
 func (b *Batch) shrink(offsets uint64, refusal *protocol.Error) {
-	share := float64(offsets) / float64(b.end.Load()-b.first) / 2
+	callPart := float64(offsets) / float64(b.end.Load()-b.first) / 2
 	if refusal.Actual > refusal.Limit {
-		share *= float64(refusal.Limit) / float64(refusal.Actual)
+		callPart *= float64(refusal.Limit) / float64(refusal.Actual)
 	}
-	b.limit = int(float64(b.bytes) * share)
+	b.limit = int(float64(b.bytes) * callPart)
 }

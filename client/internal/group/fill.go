@@ -62,7 +62,7 @@ func (w *worker) fillCall() (wait time.Duration, err error) {
 		} else {
 			filling, err = w.fillShared(sharing, now)
 		}
-		if err != nil || len(w.shares) > 0 {
+		if err != nil || len(w.callParts) > 0 {
 			return 0, err
 		}
 		wait = sooner(wait, filling)
@@ -221,14 +221,14 @@ func (w *worker) add(b *Batch, records, bytes int) bool {
 	c.turn = w.turns
 	before, bytesBefore := len(w.records), w.bytes
 	hasLetters, damage := w.decode(b, before+records, bytesBefore+bytes)
-	s := share{batch: b, records: len(w.records) - before, offset: b.first, end: b.End()}
+	s := callPart{batch: b, records: len(w.records) - before, offset: b.first, end: b.End()}
 	if s.records > 0 {
 		first := w.records[before]
 		s.offset, s.end = first.Offset, first.Offset+uint64(first.Span)
 	}
 	// A stored offset must pass dead letters, or the group would seem further than its database is.
 	if s.records > 0 || hasLetters && m.cfg.Load != nil { // any damage comes again, at the start of the next batch
-		w.shares = append(w.shares, s)
+		w.callParts = append(w.callParts, s)
 		return true
 	}
 	if hasLetters {

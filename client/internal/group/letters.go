@@ -95,15 +95,15 @@ func (c *Call) Dead(ctx context.Context, failed []Failure) error {
 //
 // Errors: *letterError.
 func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
-	index := make(map[topicPartition]int, len(w.shares))
-	for i, s := range w.shares {
+	index := make(map[topicPartition]int, len(w.callParts))
+	for i, s := range w.callParts {
 		index[topicPartition{s.batch.claim.topic, s.batch.claim.partition}] = i
 	}
-	byShare := make([][]deadRecord, len(w.shares))
+	byShare := make([][]deadRecord, len(w.callParts))
 	for _, f := range failed {
 		r := f.Record
 		i, known := index[topicPartition{r.Topic, r.Partition}]
-		if b := w.shares[i].batch; !known || r.Offset < b.first || r.Offset >= b.End() {
+		if b := w.callParts[i].batch; !known || r.Offset < b.first || r.Offset >= b.End() {
 			detail := fmt.Sprintf("%s/%d@%d is not a record of this call", r.Topic, r.Partition, r.Offset)
 			return &letterError{&protocol.Error{Code: protocol.BadRequest, Detail: detail}, f.Err}
 		}
@@ -118,7 +118,7 @@ func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
 		}
 		turns <- struct{}{}
 		requests.Go(func() {
-			errs[i] = w.m.storeLetters(ctx, w.shares[i].batch.claim, records)
+			errs[i] = w.m.storeLetters(ctx, w.callParts[i].batch.claim, records)
 			<-turns
 		})
 	}

@@ -78,14 +78,14 @@ func (w *worker) succeed() {
 	w.retries.succeed()
 	w.patience = 0
 	w.ceiling.succeed(len(w.records))
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		s.batch.claim.stored = s.batch.End()
 		w.pass(s)
 	}
 }
 
-// pass marks the records of a share as handled.
-func (w *worker) pass(s share) {
+// pass marks the records of a call's part as handled.
+func (w *worker) pass(s callPart) {
 	c := s.batch.claim
 	s.batch.handled, c.removed = s.batch.End(), nil
 	suspects := max(c.trouble.suspects-s.suspects(), 0)
@@ -105,11 +105,11 @@ func (m *Member) endTrouble(c *claim) {
 
 // fail handles the error of a call.
 func (w *worker) fail(ctx context.Context, err error) {
-	m, first := w.m, w.shares[0]
+	m, first := w.m, w.callParts[0]
 	c := first.batch.claim
 	w.doubtOffsets()
 	verb, delay, chosen := queue.VerdictOf(err)
-	alone := len(w.shares) == 1 && first.records <= 1
+	alone := len(w.callParts) == 1 && first.records <= 1
 	dead := verb == protocol.SettleDead
 	if dead && !alone { // the handler works, so the search for the record needs no pause
 		w.narrow()
@@ -148,7 +148,7 @@ func (w *worker) fail(ctx context.Context, err error) {
 		}
 	default:
 		queue.VisibleLog(m.peer).Warn("millrace: the group's handler failed; its records come again in smaller calls",
-			"group", m.cfg.Group, "records", len(w.records), "partitions", len(w.shares), "err", err)
+			"group", m.cfg.Group, "records", len(w.records), "partitions", len(w.callParts), "err", err)
 		w.delay(minCallPause)
 	}
 }
@@ -158,11 +158,11 @@ func (w *worker) fail(ctx context.Context, err error) {
 // stop nor a rebalance comes between.
 func (w *worker) passLetter(ctx context.Context) {
 	if w.m.cfg.Load == nil {
-		w.pass(w.shares[0])
+		w.pass(w.callParts[0])
 		return
 	}
 	clear(w.records)
-	w.records, w.shares[0].records = w.records[:0], 0
+	w.records, w.callParts[0].records = w.records[:0], 0
 	w.run(ctx)
 }
 
@@ -174,15 +174,15 @@ func (w *worker) slowRetries(delay time.Duration) {
 	w.retries.due = max(w.retries.due, w.m.now()+int64(w.patience))
 }
 
-// suspects counts the records of a share. One that has only dead letters counts as one record.
-func (s share) suspects() int { return max(s.records, 1) }
+// suspects counts the records of a call's part. One that has only dead letters counts as one record.
+func (s callPart) suspects() int { return max(s.records, 1) }
 
 // narrow makes the records of the call the suspects of their claims.
 func (w *worker) narrow() {
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		t := &s.batch.claim.trouble
 		t.suspects, t.limit = s.suspects(), s.suspects()
-		if len(w.shares) == 1 {
+		if len(w.callParts) == 1 {
 			t.limit = (s.suspects() + 1) / 2
 		}
 	}
@@ -191,7 +191,7 @@ func (w *worker) narrow() {
 // delay makes the claims of the call wait for d.
 func (w *worker) delay(d time.Duration) {
 	due := w.m.now() + int64(d)
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		s.batch.claim.trouble.due = due
 	}
 }
@@ -257,7 +257,7 @@ func (w *worker) doubtOffsets() {
 	}
 	w.m.mu.Lock()
 	defer w.m.mu.Unlock()
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		s.batch.claim.loadDue = true
 	}
 }

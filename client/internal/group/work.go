@@ -59,8 +59,8 @@ func CallOf(ctx context.Context) *Call {
 	return call
 }
 
-// share is the part of a call that is from one claim.
-type share struct {
+// callPart is the part of a call that is from one claim.
+type callPart struct {
 	batch   *Batch
 	records int // 0 if the batch has only dead letters, which the stored offset must pass
 
@@ -92,9 +92,9 @@ type worker struct {
 	collection  collection
 
 	// The current call.
-	shares  []share
-	records []*wire.Record
-	bytes   int
+	callParts []callPart
+	records   []*wire.Record
+	bytes     int
 }
 
 // Work starts a member and calls the handler until ctx ends; see client.Group.Work. It calls entered before the first
@@ -130,7 +130,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, work WorkConfig, en
 		switch {
 		case err != nil:
 			return err
-		case len(w.shares) == 0:
+		case len(w.callParts) == 0:
 			m.awaitAvailable(ctx, sooner(wait, loadWait))
 		case ctx.Err() == nil:
 			w.call()
@@ -203,13 +203,13 @@ func (w *worker) invoke(ctx context.Context) (err error) {
 // describeCall returns what CallOf says of the current call.
 func (w *worker) describeCall() *Call {
 	call := &Call{Group: w.m.cfg.Group}
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		call.Removed = append(call.Removed, s.batch.claim.removed...)
 	}
 	if w.m.cfg.Load != nil {
-		n := len(w.shares)
+		n := len(w.callParts)
 		call.Keys, call.From, call.To = make([]string, n), make([]uint64, n), make([]uint64, n)
-		for i, s := range w.shares {
+		for i, s := range w.callParts {
 			call.Keys[i], call.From[i], call.To[i] = s.batch.claim.key, s.batch.claim.stored, s.batch.End()
 		}
 	}
@@ -219,12 +219,12 @@ func (w *worker) describeCall() *Call {
 // watch makes the loss of one of the call's claims cancel it, and lets the member report it if it is stuck. It returns
 // false if a claim is being given up already, or may be lost.
 func (w *worker) watch(cancel context.CancelCauseFunc) bool {
-	m, first := w.m, w.shares[0]
+	m, first := w.m, w.callParts[0]
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.cancelCall = cancel
 	m.call = newRunningCall(first.batch.claim, first.offset, m.now(), w.lastTook)
-	return m.err == nil && m.leased() && !slices.ContainsFunc(w.shares, func(s share) bool { return !s.batch.Held() })
+	return m.err == nil && m.leased() && !slices.ContainsFunc(w.callParts, func(s callPart) bool { return !s.batch.Held() })
 }
 
 // endCall commits what was handled of the call, and leaves the other records to their claims.
@@ -236,13 +236,13 @@ func (w *worker) endCall() {
 	m.cancelCall = nil
 	m.forgetCall()
 	m.mu.Unlock()
-	for _, s := range w.shares {
+	for _, s := range w.callParts {
 		m.settle(s.batch)
 	}
 	m.send()
-	clear(w.shares)
+	clear(w.callParts)
 	clear(w.records)
-	w.shares, w.records, w.bytes = w.shares[:0], w.records[:0], 0
+	w.callParts, w.records, w.bytes = w.callParts[:0], w.records[:0], 0
 }
 
 // settle queues a commit of the handled records of a batch of Work, keeps the others as its claim's remainder, and
