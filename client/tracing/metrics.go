@@ -3,6 +3,7 @@ package tracing
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net"
 	"reflect"
 	"slices"
@@ -18,6 +19,13 @@ import (
 	"go.opentelemetry.io/otel/semconv/v1.44.0/messagingconv"
 
 	"github.com/millrace-mq/millrace/client"
+)
+
+// Timing a publish costs more than the publish itself does in a large batch. So while a topic has more than maxAllTimed
+// publishes pending, only a random sample of further ones is timed.
+const (
+	maxAllTimed = 1000
+	timedOneIn  = 32
 )
 
 // maxTargets bounds the attributes that are kept for reuse. It is the SDK's default limit on a metric's series.
@@ -49,7 +57,7 @@ func (t Tracer) instruments() *instruments {
 		provider = otel.GetMeterProvider()
 	}
 	last := lastInstruments.Load()
-	if last != nil && reflect.ValueOf(provider).Comparable() && last.provider == provider {
+	if last != nil && last.provider == provider {
 		return last
 	}
 	meter := provider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))
@@ -62,7 +70,9 @@ func (t Tracer) instruments() *instruments {
 	if err := errors.Join(errs[:]...); err != nil {
 		otel.Handle(err)
 	}
-	lastInstruments.Store(made)
+	if reflect.ValueOf(provider).Comparable() { // otherwise the comparison above would panic
+		lastInstruments.Store(made)
+	}
 	return made
 }
 
@@ -77,6 +87,10 @@ type sendMetrics struct {
 	about []attribute.KeyValue
 	sent  []metric.AddOption
 	took  []metric.RecordOption
+
+	untimed    func(client.Ack, error) // count, allocated once
+	pending    atomic.Int64            // publishes that observe has seen, and that have no outcome yet
+	unrecorded atomic.Int64            // see count
 }
 
 // sendsTo returns the metrics of a target.
@@ -92,6 +106,7 @@ func (m *instruments) sendsTo(to target) *sendMetrics {
 		s.about = slices.Concat(server(to.addr), destination(to.topic),
 			[]attribute.KeyValue{semconv.MessagingSystemKey.String(system), semconv.MessagingOperationName("send")})
 		s.sent, s.took = s.options(nil)
+		s.untimed = s.count
 		m.mu.Lock()
 		if len(m.sends) == maxTargets {
 			clear(m.sends)
@@ -113,8 +128,39 @@ func (s *sendMetrics) options(err error) ([]metric.AddOption, []metric.RecordOpt
 
 // observe records the outcome of the publish whose interceptor has ctx.
 func (s *sendMetrics) observe(ctx context.Context) {
-	began := time.Now()
-	client.AfterSend(ctx, func(_ client.Ack, err error) { s.record(context.Background(), 1, time.Since(began).Seconds(), err) })
+	done := s.untimed
+	if s.pending.Add(1) <= maxAllTimed || rand.N(timedOneIn) == 0 {
+		began := time.Now()
+		done = func(_ client.Ack, err error) {
+			s.pending.Add(-1)
+			s.record(context.Background(), 1, time.Since(began).Seconds(), err)
+			s.flush()
+		}
+	}
+	if !client.AfterSend(ctx, done) {
+		s.pending.Add(-1)
+	}
+}
+
+// count records the outcome of a publish that was not timed. Successes are added up, until a timed publish or the last
+// pending one ends.
+func (s *sendMetrics) count(_ client.Ack, err error) {
+	if err == nil {
+		s.unrecorded.Add(1)
+	} else {
+		sent, _ := s.options(err)
+		s.of.sent.Inst().Add(context.Background(), 1, sent...)
+	}
+	if s.pending.Add(-1) == 0 {
+		s.flush()
+	}
+}
+
+// flush records the successes that count has added up.
+func (s *sendMetrics) flush() {
+	if n := s.unrecorded.Swap(0); n > 0 {
+		s.of.sent.Inst().Add(context.Background(), n, s.sent...)
+	}
 }
 
 // record counts a publish of that many messages.

@@ -2,6 +2,7 @@ package tracing_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
@@ -16,7 +17,7 @@ func startMeasuredService(t testing.TB, options ...brokertest.Options) service {
 	metrics := sdkmetric.NewManualReader()
 	tracer := tracing.Tracer{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(metrics))}
 	c := brokertest.Start(t, options...).Client(client.InterceptSends(tracer.Send))
-	p, err := c.NewProducer()
+	p, err := c.NewProducer(client.Linger(time.Minute)) // a burst stays pending until Flush
 	require.NoError(t, err)
 	return service{Client: c, producer: p, metrics: metrics}
 }
@@ -39,4 +40,9 @@ func TestMetricsWithoutTracingCountEachPublishWithFewAllocations(t *testing.T) {
 	_, values := s.series(t, "messaging.client.sent.messages")
 	const sent = "destination.name=usage operation.name=send system=millrace"
 	require.Equal(t, map[string]int{sent: burst * (runs + 1), "error.type=BAD_REQUEST " + sent: 1}, values)
+
+	_, values = s.series(t, "messaging.client.operation.duration")
+	timed := values["destination.name=usage operation.name=send operation.type=send system=millrace"]
+	require.GreaterOrEqual(t, timed, 1000*(runs+1), "the first of each burst are all timed")
+	require.Less(t, timed, burst*(runs+1))
 }

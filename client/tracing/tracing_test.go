@@ -75,6 +75,8 @@ func TestTraceLeadsThroughARetryToAnEmittedEvent(t *testing.T) {
 		require.Contains(t, attributes, "messaging.millrace.offset")
 		delete(attributes, "messaging.millrace.offset")
 		require.Equal(t, map[string]any{
+			"server.address":                          "pipe",
+			"server.port":                             int64(1),
 			"messaging.system":                        "millrace",
 			"messaging.operation.name":                "process",
 			"messaging.operation.type":                "process",
