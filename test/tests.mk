@@ -2,7 +2,7 @@
 
 RUNS ?= 20
 
-.PHONY: sim-test sim-gateway race-all api-test console-test examples-test checker-test stress house
+.PHONY: sim-test sim-gateway race-all api-test console-test examples-test stress house
 
 sim-test: ## Run the simulations' fixed seeds, as make test ALL=yes does
 	$(SEEDED_TESTS)
@@ -30,9 +30,6 @@ console-test: ## Test the web console and event streams in browsers (needs Chrom
 
 examples-test: ## Test the tracing module and the example modules (they need PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
-
-checker-test: ## Test the checks of cluster-proof with injected violations
-	cd test/proof && $(GOTEST) ./check
 
 stress: ## Run make test RUNS times beside two busy loops and count the failures (default 20)
 	@trap 'kill $$(jobs -p)' EXIT; \

@@ -11,18 +11,18 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/history"
+	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
 // logical is a clock that only orders what one goroutine says and hears.
-type logical int64
+type logical time.Duration
 
-func (l *logical) now() int64 { *l++; return int64(*l) }
+func (l *logical) now() time.Duration { *l++; return time.Duration(*l) }
 
 type (
-	leaseOp  = history.Op[history.LeaseIn, history.LeaseOut]
-	dedupeOp = history.Op[history.DedupeIn, history.DedupeOut]
+	leaseOp  = model.Operation[model.LeaseIn, model.LeaseOut]
+	dedupeOp = model.Operation[model.DedupeIn, model.DedupeOut]
 )
 
 // leaseRace is one message and three consumers that want it, settle it late and lose it.
@@ -34,34 +34,34 @@ type leaseRace struct {
 	crew   [3]*peer
 	had    [3]protocol.SettleItem // what each holds or held and did not settle
 	ops    []leaseOp
-	spent  int64  // when leases were last made to end
-	lease  uint64 // that nothing has made to end yet; 0 = none
-	ending bool   // the message is acked
+	spent  time.Duration // when leases were last made to end
+	lease  uint64        // that nothing has made to end yet; 0 = none
+	ending bool          // the message is acked
 }
 
 const raceVisibility = 10 * time.Second
 
 // settles writes what a consumer has to say of its lease; the result reads the answer.
-func (l *leaseRace) settles(who int, verb history.LeaseVerb) (hear func()) {
+func (l *leaseRace) settles(who int, verb model.LeaseVerb) (hear func()) {
 	p, item := l.crew[who], l.had[who]
 	l.had[who] = protocol.SettleItem{}
 	if item.Lease == 0 {
 		return func() {}
 	}
 	item.Verb = protocol.SettleAck
-	if verb == history.Nack {
+	if verb == model.LeaseNack {
 		item.Verb = protocol.SettleNack
 	}
-	op := leaseOp{In: history.LeaseIn{Verb: verb, Lease: item.Lease}, Invoked: l.clock.now(), Known: true}
+	op := leaseOp{In: model.LeaseIn{Verb: verb, Lease: item.Lease}, Call: model.Call{Start: l.clock.now(), Outcome: model.Done}}
 	id := p.send(protocol.OpSettle, 0, 0, 0, "", &protocol.Settle{Subscription: 1, Items: []protocol.SettleItem{item}})
 	return func() {
 		var reply protocol.SettleReply
 		require.NoError(l.t, reply.Decode(p.must(p.response(protocol.OpSettle, id))))
-		op.Returned, op.Out.Lost = l.clock.now(), len(reply.Refused) > 0
+		op.End, op.Out.Lost = l.clock.now(), len(reply.Refused) > 0
 		if op.Out.Lost {
 			require.Equal(l.t, protocol.LeaseLost, reply.Refused[0].Status)
 		}
-		l.ending = l.ending || verb == history.Ack && !op.Out.Lost
+		l.ending = l.ending || verb == model.LeaseAck && !op.Out.Lost
 		l.ops = append(l.ops, op)
 	}
 }
@@ -78,25 +78,25 @@ func (l *leaseRace) expires() (over func()) {
 // mayEnd says that the lease of the last handout may end by itself from now on, once.
 func (l *leaseRace) mayEnd() {
 	if l.lease != 0 {
-		l.ops = append(l.ops, leaseOp{In: history.LeaseIn{Verb: history.Expire, Lease: l.lease}, Invoked: l.spent, Returned: history.NoReturn})
+		l.ops = append(l.ops, leaseOp{In: model.LeaseIn{Verb: model.LeaseExpire, Lease: l.lease}, Call: model.Call{Start: l.spent}})
 		l.lease = 0
 	}
 }
 
 // passes hands the message from who holds it to next, or ends it, while the third comes late with what it had.
 func (l *leaseRace) passes(holder, next int) {
-	take := leaseOp{In: history.LeaseIn{Verb: history.Take}, Invoked: l.clock.now(), Known: true}
+	take := leaseOp{In: model.LeaseIn{Verb: model.LeaseTake}, Call: model.Call{Start: l.clock.now(), Outcome: model.Done}}
 	l.crew[next].credit(1, 1)
 	hear, over := []func(){}, func() {}
 	free := false
 	for _, what := range l.r.Perm(3) {
 		switch {
 		case what == 0 && l.r.IntN(3) > 0:
-			hear = append(hear, l.settles(3-holder-next, history.LeaseVerb(int(history.Ack)+l.r.IntN(2))))
+			hear = append(hear, l.settles(3-holder-next, model.LeaseVerb(int(model.LeaseAck)+l.r.IntN(2))))
 		case what == 1 && l.r.IntN(3) > 0:
-			verb := history.Nack
+			verb := model.LeaseNack
 			if l.r.IntN(5) == 0 {
-				verb = history.Ack
+				verb = model.LeaseAck
 			}
 			free = true
 			hear = append(hear, l.settles(holder, verb))
@@ -118,11 +118,11 @@ func (l *leaseRace) passes(holder, next int) {
 	}
 	d := l.crew[next].handout()
 	g := d.grants[0]
-	take.Returned, take.Out.Lease = l.clock.now(), g.Lease
+	take.End, take.Out.Lease = l.clock.now(), g.Lease
 	l.ops = append(l.ops, take)
 	l.had[next] = protocol.SettleItem{Lease: g.Lease, Base: g.Base, Records: 1}
 	l.lease = g.Lease
-	if l.spent > take.Invoked { // handed out before that, or behind it
+	if l.spent > take.Start { // handed out before that, or behind it
 		l.mayEnd()
 	}
 }
@@ -153,9 +153,7 @@ func TestQueueLeasesAreLinearizable(t *testing.T) {
 				}
 				holder = next
 			}
-			ok, err := history.Explain(history.Lease, l.ops)
-			require.NoError(t, err)
-			require.True(t, ok, "seed %d: no table of leases answers so: %+v", seed, l.ops)
+			require.True(t, model.LeasedMessage.Linearizable(l.ops), "seed %d: no table of leases answers so: %+v", seed, l.ops)
 			for _, p := range l.crew {
 				require.NoError(t, p.nc.Close())
 			}
@@ -183,14 +181,14 @@ func TestProducerRetriesAreLinearizable(t *testing.T) {
 				said := [3]dedupeOp{}
 				newer := round > 0 && r.IntN(4) == 0
 				for i, p := range crew {
-					in := history.DedupeIn{Epoch: epoch, Sequence: next, Count: n}
+					in := model.DedupeIn{Epoch: epoch, Sequence: next, Count: n}
 					switch {
 					case newer && i == 0:
 						in.Epoch, in.Sequence = epoch+1, 0
 					case r.IntN(6) == 0:
 						in.Sequence += 10
 					}
-					said[i] = dedupeOp{In: in, Invoked: clock.now(), Returned: history.NoReturn}
+					said[i] = dedupeOp{In: in, Call: model.Call{Start: clock.now()}}
 					p.write(run(protocol.LevelTopic, handles[i], round+1, numbered(in.Epoch, in.Sequence, texts(0, int(n), 1)...)))
 				}
 				for i, p := range crew {
@@ -198,22 +196,22 @@ func TestProducerRetriesAreLinearizable(t *testing.T) {
 						require.NoError(t, p.nc.Close())
 						join(i)
 					} else {
-						said[i].Out, said[i].Known = p.verdict(handles[i]), true
-						said[i].Returned = clock.now()
+						said[i].Out, said[i].Outcome = p.verdict(handles[i]), model.Done
+						said[i].End = clock.now()
 					}
 				}
 				ops = append(ops, said[:]...)
 				if newer {
 					epoch, next = epoch+1, 0
 				}
-				taken := func(op dedupeOp) bool { return op.Known && !op.Out.Gap && !op.Out.Fenced && op.In.Epoch == epoch }
+				taken := func(op dedupeOp) bool {
+					return op.Outcome == model.Done && !op.Out.Gap && !op.Out.Fenced && op.In.Epoch == epoch
+				}
 				if slices.ContainsFunc(said[:], taken) { // else it is not known, and the same is sent again
 					next, n = next+n, uint32(1+r.IntN(3))
 				}
 			}
-			ok, err := history.Explain(history.Dedupe, ops)
-			require.NoError(t, err)
-			require.True(t, ok, "seed %d: no log answers so: %+v", seed, ops)
+			require.True(t, model.IdempotentProducer.Linearizable(ops), "seed %d: no log answers so: %+v", seed, ops)
 			for _, p := range crew {
 				require.NoError(t, p.nc.Close())
 			}
@@ -222,12 +220,12 @@ func TestProducerRetriesAreLinearizable(t *testing.T) {
 }
 
 // verdict reads the answer to a run of one frame.
-func (p *peer) verdict(handle uint32) (out history.DedupeOut) {
+func (p *peer) verdict(handle uint32) (out model.DedupeOut) {
 	p.t.Helper()
 	h, refused := p.ack(handle)
 	if refused != nil {
 		require.Contains(p.t, []protocol.Code{protocol.Fenced, protocol.OutOfSequence}, refused.Code)
-		return history.DedupeOut{Fenced: refused.Code == protocol.Fenced, Gap: refused.Code == protocol.OutOfSequence}
+		return model.DedupeOut{Fenced: refused.Code == protocol.Fenced, Gap: refused.Code == protocol.OutOfSequence}
 	}
-	return history.DedupeOut{Offset: h.Offset(), Duplicate: h.AckFlags()&protocol.AckDuplicate != 0}
+	return model.DedupeOut{Offset: h.Offset(), Duplicate: h.AckFlags()&protocol.AckDuplicate != 0}
 }

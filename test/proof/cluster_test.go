@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -58,7 +58,7 @@ type cluster struct {
 	hosts    []*node // also those that are not members
 	opened   int     // clients
 	admin    *client.Client
-	expected func(history string, found check.Violations) // if set, violations do not fail the test
+	expected func(history string, found model.Verdict) // if set, violations do not fail the test
 }
 
 // node is a host with its own network namespace, disk and clock.
@@ -121,7 +121,7 @@ func (c *cluster) create(name string) *os.File {
 }
 
 // now is the clock of the histories.
-func (c *cluster) now() int64 { return int64(time.Since(c.began)) }
+func (c *cluster) now() time.Duration { return time.Since(c.began) }
 
 // note writes a line to the timeline. Any goroutine may call it.
 func (c *cluster) note(format string, args ...any) {

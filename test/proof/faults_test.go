@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
 // fault is one kind of failure.
@@ -125,7 +125,7 @@ func (r *round) skewClock(n *node) func() {
 	n.clock.set(offset)
 	return func() {
 		n.clock.set(0)
-		r.locked(func() { r.delays.Skews = append(r.delays.Skews, check.Skew{From: from, To: r.now(), Ahead: offset}) })
+		r.locked(func() { r.skews = append(r.skews, skew{model.Period{From: from, Until: r.now()}, offset}) })
 	}
 }
 
@@ -188,15 +188,15 @@ func (r *round) fillAllDisks(*node) func() {
 		frees = append(frees, n.disk.fill(r.t))
 	}
 	return func() {
-		began, read := r.now(), make(check.Contents, events.partitions)
+		began, read := r.now(), make([][]string, events.partitions)
 		for partition := range read {
 			await(r.t, "a read from full disks", func() (err error) {
 				read[partition], err = r.read(events.name, uint32(partition))
 				return err
 			})
 		}
-		var found check.Violations
-		r.locked(func() { found = r.streams[events].Readable(read, began) })
+		var found model.Verdict
+		r.locked(func() { found = r.streams[events].CheckReadable(r.logOf(events, read), began) })
 		r.report("full disks", found, nil)
 		for _, free := range frees {
 			free()

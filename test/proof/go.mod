@@ -5,7 +5,6 @@ go 1.27.0
 replace github.com/millrace-mq/millrace => ../..
 
 require (
-	github.com/anishathalye/porcupine v1.3.1
 	github.com/millrace-mq/millrace v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.6

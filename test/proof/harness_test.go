@@ -20,7 +20,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
 // TestFaultsAreReal guards against a run that passes because its faults did nothing.
@@ -221,8 +221,8 @@ func (c *cluster) retransmitting() (purposes []string) {
 func TestPlantedViolationsAreFound(t *testing.T) {
 	t.Parallel()
 	l := startLoad(newCluster(t, 3, 0), lightLoad)
-	rules := map[string][]string{}
-	l.expected = func(name string, found check.Violations) {
+	rules := map[string][]model.Rule{}
+	l.expected = func(name string, found model.Verdict) {
 		for _, v := range found {
 			rules[name] = append(rules[name], v.Rule)
 		}
@@ -237,14 +237,18 @@ func TestPlantedViolationsAreFound(t *testing.T) {
 	}
 	flush()
 	for range 100 { // the readers of the register need to see only one of these
-		require.NoError(t, l.admin.CommitGroup(t.Context(), "register", marks.name, map[uint32]uint64{0: 0}))
+		require.NoError(t, l.admin.CommitGroup(t.Context(), "register", marks.name, map[uint32]uint64{0: markCount}))
 		time.Sleep(tick / 4)
 	}
 	l.finish()
-	require.Contains(t, rules[events.name], "a message is there once")
-	require.Contains(t, rules[later.name], "a delayed message fires once")
-	require.Contains(t, rules["queue-default"], "a dead message has one letter")
-	require.Contains(t, rules["register-0"], "committed offsets are linearizable")
-	require.Contains(t, rules[results.name], "a transaction stores its messages once")
+	for history, rule := range map[string]model.Rule{
+		events.name:            "publish/once",
+		later.name:             "publish/once",
+		"queue-default":        "queue/dead-letter",
+		"queue-" + transacting: "transaction/once",
+		"register-0":           "group/linearizable",
+	} {
+		require.Contains(t, rules[history], rule, history)
+	}
 	require.Len(t, rules, 5)
 }

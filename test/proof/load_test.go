@@ -16,8 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/history"
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
 
@@ -48,11 +47,13 @@ const (
 const transacting = "transacting"
 
 // A message's value is a letter for its sender and the time of sending. Its payload repeats the value.
-func valueOf(sender byte, sent int64) string { return string(sender) + strconv.FormatInt(sent, 36) }
+func valueOf(sender byte, sent time.Duration) string {
+	return string(sender) + strconv.FormatInt(int64(sent), 36)
+}
 
-func sentAt(value string) int64 {
+func sentAt(value string) time.Duration {
 	sent, _ := strconv.ParseInt(value[min(1, len(value)):], 36, 64) // the checks report a wrong value
-	return sent
+	return time.Duration(sent)
 }
 
 func payloadOf(value string) string {
@@ -69,7 +70,8 @@ func valueIn(r *client.Record) string {
 }
 
 // load runs the simulation's workloads against a cluster. Beside them it keeps every partition of its own topics busy
-// with streams, a group, queues, transactions, delays and registers, for the checks that the model does not have.
+// with streams, a group, queues, transactions, delays and registers. Those show its availability, and the model
+// judges them too.
 type load struct {
 	*cluster
 	shared   *workload.Test
@@ -85,18 +87,62 @@ type load struct {
 	senders, receivers         sync.WaitGroup
 
 	mu        sync.Mutex
-	streams   map[topic]*check.Stream
-	batches   []check.Batch
-	queues    map[string]*check.Queue
-	delays    check.Delays
-	registers [][]check.Access
-	windows   []check.Window // in which all work must go on
+	numbers   map[sentValue]int // in the history of its topic
+	streams   map[topic]*model.Stream
+	reads     map[topic][]reading
+	group     model.Group
+	queues    map[string]*model.DrainedQueue
+	delays    model.JobTopic
+	skews     []skew
+	registers [][]model.OffsetAccess
+	windows   []model.MaskedFault // in which all work must go on
+}
+
+// sentValue identifies a message.
+type sentValue struct {
+	topic topic
+	value string
+}
+
+// reading is a message that the reader of its topic got.
+type reading struct {
+	model.Entry
+	value string
+	at    time.Duration
+}
+
+// skew is a period in which a node's clock was wrong.
+type skew struct {
+	model.Period
+	ahead time.Duration
+}
+
+// entry identifies a value among those that were sent to a topic. While the load runs, the caller must hold mu.
+func (l *load) entry(sentTo topic, at model.Address, value string) model.Entry {
+	number, sent := l.numbers[sentValue{sentTo, value}]
+	return model.Entry{Address: at, Number: number, Intact: sent}
+}
+
+func addressOf(r *client.Record) model.Address {
+	return model.Address{Partition: r.Partition, Offset: r.Offset}
+}
+
+func countsOf(c protocol.QueueCounts) model.Counts {
+	return model.Counts{Accepted: int(c.Accepted), Unsettled: int(c.Ready + c.Leased + c.Retrying), Acked: int(c.Acked), Dead: int(c.Dead), Expired: int(c.Expired)}
 }
 
 // startLoad publishes about rate messages per second.
 func startLoad(c *cluster, rate int) *load {
-	l := &load{cluster: c, progress: progress{now: c.now, pulses: map[activity]*pulse{}},
-		streams: map[topic]*check.Stream{events: {}, jobs: {}}, queues: map[string]*check.Queue{}, registers: make([][]check.Access, marks.partitions)}
+	l := &load{
+		cluster:   c,
+		progress:  progress{now: c.now, pulses: map[activity]*pulse{}},
+		numbers:   map[sentValue]int{},
+		streams:   map[topic]*model.Stream{events: {Conditions: model.RealFaults()}, jobs: {Conditions: model.RealFaults()}},
+		reads:     map[topic][]reading{},
+		group:     model.Group{Conditions: model.RealFaults()},
+		queues:    map[string]*model.DrainedQueue{},
+		registers: make([][]model.OffsetAccess, marks.partitions),
+	}
 	l.sending, l.stopSending = context.WithCancel(c.t.Context())
 	l.receiving, l.stopReceiving = context.WithCancel(c.t.Context())
 	defer c.t.Cleanup(func() { l.senders.Wait(); l.receivers.Wait() })
@@ -112,11 +158,11 @@ func startLoad(c *cluster, rate int) *load {
 	l.produce(events, 'a', perTick*48/100)
 	l.produce(events, 'b', perTick*48/100)
 	l.produce(jobs, 'j', perTick*4/100)
-	l.follow(events, &l.streams[events].Reads)
+	l.follow(events)
 	l.consume()
 	l.delay()
 	l.delayLong()
-	l.follow(later, &l.delays.Reads)
+	l.follow(later)
 	l.shared = startSharedLoad(c)
 	l.awaitProgress()
 	c.settle()
@@ -144,13 +190,13 @@ func (l *load) awaitProgress() time.Duration {
 	await(l.t, "progress", func() error {
 		l.requireAlive()
 		err := l.progress.since(began)
-		if err != nil && l.now()-began > int64(time.Second) && (last == nil || err.Error() != last.Error()) {
+		if err != nil && l.now()-began > time.Second && (last == nil || err.Error() != last.Error()) {
 			last = err
 			l.note("%v", err)
 		}
 		return err
 	})
-	took := time.Duration(l.now() - began)
+	took := l.now() - began
 	l.note("progress after %v", took.Round(time.Millisecond))
 	return took
 }
@@ -201,27 +247,26 @@ func (l *load) producer() (p *client.Producer, flush func()) {
 }
 
 // outcome counts the result of a publish.
-func (l *load) outcome(err error) history.Outcome {
+func (l *load) outcome(err error) model.Outcome {
 	if err == nil {
 		l.acked.Add(1)
-		return history.Acked
+		return model.Done
 	}
 	if l.failed.Add(1)%1000 == 1 {
 		l.note("a publish failed: %v", err)
 	}
 	if errors.Is(err, protocol.UnknownOutcome) {
-		return history.Unknown
+		return model.Unknown
 	}
-	return history.Refused
+	return model.Refused
 }
 
 func (l *load) produce(t topic, sender byte, perTick int) {
 	p, flush := l.producer()
 	done, s := l.progress.expect(publishing+string(sender), t.partitions), l.streams[t]
-	var id int
-	l.locked(func() { id, s.Sent = len(s.Sent), append(s.Sent, nil) })
+	producer := &model.Producer{Label: string(sender), Idempotent: true, Retries: true}
 	var count int
-	var last int64
+	var last time.Duration
 	l.repeat(func(int) {
 		n := perTick
 		if budget := l.budget.Load(); budget != 0 && l.acked.Load() > budget {
@@ -229,17 +274,24 @@ func (l *load) produce(t topic, sender byte, perTick int) {
 		}
 		for range max(n, t.partitions) {
 			last = max(last+1, l.now())
-			i, sent := count, history.Publish{Partition: uint32(count % t.partitions), Value: valueOf(sender, last), Invoked: last}
+			partition, value := uint32(count%t.partitions), valueOf(sender, last)
 			count++
-			l.locked(func() { s.Sent[id] = append(s.Sent[id], sent) })
+			// Every confirmed message must survive, even while its topic has one replica.
+			sent := &model.Send{Call: model.Call{Start: last}, Producer: producer, Pinned: true, Address: model.Address{Partition: partition}, Reached: model.LevelQuorum}
+			l.locked(func() {
+				sent.Number = len(s.Sends)
+				s.Sends = append(s.Sends, sent)
+				l.numbers[sentValue{t, value}] = sent.Number
+			})
 			answer := func(ack client.Ack, err error) {
-				sent.Returned, sent.Outcome, sent.Offset = l.now(), l.outcome(err), ack.Offset
-				l.locked(func() { s.Sent[id][i] = sent })
+				l.locked(func() {
+					sent.End, sent.Outcome, sent.Offset, sent.Located = l.now(), l.outcome(err), ack.Offset, err == nil
+				})
 				if err == nil {
-					done(sent.Partition, sent.Invoked)
+					done(partition, sent.Start)
 				}
 			}
-			m := client.Message{Topic: t.name, Partition: client.Partition(sent.Partition), Value: []byte(payloadOf(sent.Value))}
+			m := client.Message{Topic: t.name, Partition: client.Partition(partition), Value: []byte(payloadOf(value))}
 			if err := p.AsyncContext(l.t.Context(), m, answer); err != nil {
 				answer(client.Ack{}, err)
 			}
@@ -247,7 +299,7 @@ func (l *load) produce(t topic, sender byte, perTick int) {
 	}, flush)
 }
 
-func (l *load) follow(t topic, reads *[]history.Read) {
+func (l *load) follow(t topic) {
 	name := "reader of " + t.name
 	cl, done := l.nextClient(), l.progress.expect(name, t.partitions)
 	l.receivers.Go(func() {
@@ -255,9 +307,9 @@ func (l *load) follow(t topic, reads *[]history.Read) {
 			if l.ended(name, err) {
 				return
 			}
-			read := history.Read{Reader: name, Partition: r.Partition, Offset: r.Offset, Value: valueIn(r), At: l.now()}
-			l.locked(func() { *reads = append(*reads, read) })
-			done(r.Partition, sentAt(read.Value))
+			value, at := valueIn(r), l.now()
+			l.locked(func() { l.reads[t] = append(l.reads[t], reading{l.entry(t, addressOf(r), value), value, at}) })
+			done(r.Partition, sentAt(value))
 		}
 	})
 }
@@ -269,8 +321,15 @@ const commitPause = 50 * time.Millisecond
 // consume runs a group that commits automatically, and also waits for the commits of some batches.
 func (l *load) consume() {
 	done := l.progress.expect("group", events.partitions)
-	for member := range 3 {
-		g, err := l.nextClient().JoinGroup("audit", []string{events.name})
+	for i := range 3 {
+		member := &model.Member{Name: fmt.Sprint("member ", i), Left: model.Never}
+		turns := make([]int, events.partitions) // guarded by mu
+		countTurn := func(_ string, partitions []uint32) {
+			for _, partition := range partitions {
+				l.locked(func() { turns[partition]++ })
+			}
+		}
+		g, err := l.nextClient().JoinGroup("audit", []string{events.name}, client.WithGroupHooks(client.GroupHooks{Assigned: countTurn}))
 		require.NoError(l.t, err)
 		l.receivers.Go(func() {
 			var lastCommit time.Time
@@ -278,19 +337,29 @@ func (l *load) consume() {
 				if l.ended("a group member", err) {
 					return
 				}
-				batch := check.Batch{Member: member, Partition: b.Partition(), Epoch: b.Epoch(), First: b.First()}
-				for r := range b.Records() {
-					batch.Values = append(batch.Values, valueIn(r))
-				}
-				if len(batch.Values) == 0 {
+				batch := &model.Batch{Member: member, Partition: b.Partition(), Epoch: b.Epoch(), First: b.First(), At: l.now()}
+				var value string
+				l.locked(func() {
+					batch.Turn = turns[batch.Partition]
+					for r := range b.Records() {
+						value = valueIn(r)
+						batch.Entries = append(batch.Entries, l.entry(events, addressOf(r), value))
+					}
+				})
+				if len(batch.Entries) == 0 {
 					continue
 				}
+				commit := &model.Commit{Call: model.Call{Start: l.now()}, Address: model.Address{Partition: batch.Partition, Offset: b.End()}, Batch: batch}
 				if time.Since(lastCommit) >= commitPause {
-					batch.Committed = b.Commit(l.receiving) == nil
+					if b.Commit(l.receiving) == nil {
+						commit.End, commit.Outcome = l.now(), model.Done
+					}
 					lastCommit = time.Now()
 				}
-				l.locked(func() { l.batches = append(l.batches, batch) })
-				done(batch.Partition, sentAt(batch.Values[len(batch.Values)-1]))
+				l.locked(func() {
+					l.group.Batches, l.group.Commits = append(l.group.Batches, batch), append(l.group.Commits, commit)
+				})
+				done(batch.Partition, sentAt(value))
 			}
 		})
 	}
@@ -298,7 +367,7 @@ func (l *load) consume() {
 
 // work runs a queue whose consumers ack most jobs, nack some once and dead-letter others.
 func (l *load) work(name string, leaseCommitted bool) {
-	h, done := &check.Queue{LeaseCommitted: leaseCommitted}, l.progress.expect("queue "+name, jobs.partitions)
+	h, done := &model.DrainedQueue{LeaseCommitted: leaseCommitted}, l.progress.expect("queue "+name, jobs.partitions)
 	l.queues[name] = h
 	l.topic(name+"-letters", 1)
 	opts := []client.QueueOption{client.DeadLetters(name + "-letters"), client.MaxAttempts(0), client.Visibility(5 * time.Second)}
@@ -313,24 +382,27 @@ func (l *load) work(name string, leaseCommitted bool) {
 		require.NoError(l.t, err)
 		l.receivers.Go(func() {
 			l.ended("a worker", q.Work(l.receiving, 8, func(_ context.Context, d *client.Delivery) error {
-				got, received := check.Delivery{Partition: d.Partition, Offset: d.Offset, Value: valueIn(&d.Record), Attempt: d.Attempt}, l.now()
+				var job model.Entry
+				l.locked(func() { job = l.entry(jobs, addressOf(&d.Record), valueIn(&d.Record)) })
+				settlement := new(model.Settlement)
+				got := &model.Delivery{Address: job.Address, Number: job.Number, Intact: job.Intact, Attempt: d.Attempt, At: l.now(), Settlement: settlement}
 				answer := func(err error) {
-					got.Answered = err == nil
-					l.locked(func() { h.Deliveries = append(h.Deliveries, got) })
 					if err == nil {
-						done(got.Partition, received)
+						settlement.Outcome = model.Done
+						done(got.Partition, got.At)
 					}
+					l.locked(func() { h.Deliveries = append(h.Deliveries, got) })
 				}
 				var err error
 				switch {
 				case d.Offset%101 == 0:
-					got.Verb, err = protocol.SettleDead, d.Dead(l.receiving, "poison")
+					settlement.Kind, err = model.Dying, d.Dead(l.receiving, "poison")
 				case d.Offset%37 == 0 && d.Attempt == 1:
-					got.Verb, err = protocol.SettleNack, d.NackIn(l.receiving, tick, "once")
+					settlement.Kind, err = model.Nacked, d.NackIn(l.receiving, tick, "once")
 				case name == transacting:
-					got.Verb, err = protocol.SettleAck, d.AckAndSendAtomic(l.receiving, p, resultsOf(d)...)
+					settlement.Kind, err = model.Acked, d.AckAndSendAtomic(l.receiving, p, resultsOf(d)...)
 				default:
-					got.Verb = protocol.SettleAck
+					settlement.Kind = model.Acked
 					if err = d.AckAsync(answer); err == nil {
 						return nil
 					}
@@ -353,7 +425,7 @@ func resultsOf(d *client.Delivery) (list []client.Message) {
 // followResults watches every pair of source and target, because a transaction succeeds once it is decided, even if
 // its messages do not arrive.
 func (l *load) followResults() {
-	var done []func(uint32, int64)
+	var done []func(uint32, time.Duration)
 	for source := range jobs.partitions {
 		done = append(done, l.progress.expect(fmt.Sprintf("transactions from %s/%d to %s", jobs.name, source, results.name), results.partitions))
 	}
@@ -375,28 +447,13 @@ func (l *load) delay() {
 	cl := l.nextClient()
 	l.repeat(func(i int) {
 		for partition := range uint32(later.partitions) {
-			now, delay := time.Now(), []time.Duration{50, 3000, 50, 700}[i%4]*time.Millisecond
-			sent := int64(now.Sub(l.began))
-			m := check.Delayed{Value: valueOf('d'+byte(partition), sent), Sent: sent, Due: sent + int64(delay-time.Millisecond)} // due times are rounded
-			var index int
-			l.locked(func() { index, l.delays.Sent = len(l.delays.Sent), append(l.delays.Sent, m) })
-			expect := func(fate check.Fate) { l.locked(func() { l.delays.Sent[index].Fate = fate }) }
+			sent, message := l.newDelayed('d', partition, []time.Duration{50, 3000, 50, 700}[i%4]*time.Millisecond)
 			answer := func(ack client.Ack, err error) {
-				switch {
-				case l.outcome(err) != history.Acked:
-				case i%5 != 0 || !ack.Scheduled():
-					expect(check.MustFire)
-				default:
-					l.senders.Go(func() {
-						if cancelled, err := cl.CancelScheduled(l.t.Context(), later.name, partition, ack.Ticket); cancelled {
-							expect(check.Cancelled)
-						} else if err == nil {
-							expect(check.MustFire)
-						}
-					})
+				sent.Outcome = l.outcome(err)
+				if err == nil && i%5 == 0 && ack.Scheduled() {
+					l.senders.Go(func() { _ = l.cancel(cl, sent, ack) }) // the history has the outcome
 				}
 			}
-			message := client.Message{Topic: later.name, Partition: client.Partition(partition), Value: []byte(payloadOf(m.Value)), DeliverAt: now.Add(delay)}
 			if err := p.AsyncContext(l.t.Context(), message, answer); err != nil {
 				answer(client.Ack{}, err)
 			}
@@ -404,20 +461,44 @@ func (l *load) delay() {
 	}, flush)
 }
 
+// newDelayed adds a delayed message to the history.
+func (l *load) newDelayed(sender byte, partition uint32, delay time.Duration) (*model.Publish, client.Message) {
+	now := time.Now()
+	start := now.Sub(l.began)
+	value := valueOf(sender+byte(partition), start)
+	sent := &model.Publish{Call: model.Call{Start: start}, Address: model.Address{Partition: partition}, Due: start + delay - time.Millisecond} // due times are rounded
+	l.locked(func() {
+		sent.Number = len(l.delays.Publishes)
+		l.delays.Publishes = append(l.delays.Publishes, sent)
+		l.numbers[sentValue{later, value}] = sent.Number
+	})
+	return sent, client.Message{Topic: later.name, Partition: client.Partition(partition), Value: []byte(payloadOf(value)), DeliverAt: now.Add(delay)}
+}
+
+// cancel cancels a delayed message, and records the outcome.
+func (l *load) cancel(cl *client.Client, sent *model.Publish, ack client.Ack) error {
+	sent.Change = &model.DelayChange{Due: model.Never}
+	cancelled, err := cl.CancelScheduled(l.t.Context(), later.name, sent.Address.Partition, ack.Ticket)
+	if cancelled {
+		sent.Change.Outcome = model.Done
+	} else if err == nil {
+		sent.Change.Outcome = model.Refused
+	}
+	return err
+}
+
 // delayLong keeps a message waiting in each partition until the load ends.
 func (l *load) delayLong() {
 	p, flush := l.producer()
 	defer flush()
 	for partition := range uint32(later.partitions) {
-		now := time.Now()
-		sent := int64(now.Sub(l.began))
-		m := check.Delayed{Value: valueOf('l'+byte(partition), sent), Sent: sent, Due: sent + int64(lifetime), Fate: check.Cancelled}
-		ack, err := p.Send(l.t.Context(), client.Message{Topic: later.name, Partition: client.Partition(partition), Value: []byte(payloadOf(m.Value)), DeliverAt: now.Add(lifetime)})
+		sent, message := l.newDelayed('l', partition, lifetime)
+		ack, err := p.Send(l.t.Context(), message)
 		require.NoError(l.t, err)
-		l.locked(func() { l.delays.Sent = append(l.delays.Sent, m) })
+		sent.Outcome = model.Done
 		l.senders.Go(func() {
 			<-l.sending.Done()
-			if cancelled, err := l.admin.CancelScheduled(l.t.Context(), later.name, partition, ack.Ticket); !cancelled && l.t.Context().Err() == nil {
+			if err := l.cancel(l.admin, sent, ack); sent.Change.Outcome != model.Done && l.t.Context().Err() == nil {
 				l.t.Errorf("the message that was delayed by %v in partition %d is not waiting any more: %v", lifetime, partition, err)
 			}
 		})
@@ -447,17 +528,18 @@ func (l *load) commitOffsets() {
 		l.repeat(func(int) {
 			ctx, cancel := context.WithTimeout(l.sending, 2*time.Second)
 			defer cancel()
-			partition, a := rand.N(uint32(marks.partitions)), check.Access{Write: rand.N(2) == 0, Invoked: l.now(), Returned: history.NoReturn}
-			if a.Write {
-				a.Value = last.Add(1)
-				if cl.CommitGroup(ctx, "register", marks.name, map[uint32]uint64{partition: a.Value}) == nil {
-					a.Returned = l.now()
-					done(partition, a.Invoked)
+			partition, a := rand.N(uint32(marks.partitions)), model.OffsetAccess{Call: model.Call{Start: l.now()}}
+			if rand.N(2) == 0 {
+				a.In = last.Add(1)
+				if cl.CommitGroup(ctx, "register", marks.name, map[uint32]uint64{partition: a.In}) == nil {
+					a.End, a.Outcome = l.now(), model.Done
+					done(partition, a.Start)
 				}
 			} else if got, err := cl.Committed(ctx, "register", marks.name, partition); err == nil {
-				a.Value, a.Returned = got[0].Committed, l.now()
-			} else {
-				return
+				a.End, a.Outcome = l.now(), model.Done
+				if got[0].Committed != protocol.NoStop {
+					a.Out = got[0].Committed
+				}
 			}
 			l.locked(func() { l.registers[partition] = append(l.registers[partition], a) })
 		}, nil)
@@ -472,18 +554,18 @@ func (l *load) drained() error {
 	}
 	for name, q := range l.queues {
 		info, err := l.admin.DescribeSubscription(ctx, jobs.name, name)
-		if q.Counts = info.Counts; err != nil || q.Counts.Ready+q.Counts.Leased+q.Counts.Retrying > 0 {
+		if q.Counts = countsOf(info.Counts); err != nil || q.Counts.Unsettled > 0 {
 			return fmt.Errorf("queue %s: %+v: %v", name, q.Counts, err)
 		}
 	}
-	if got, want := l.copies.Load(), l.queues[transacting].Counts.Acked*uint64(results.partitions); got < want {
+	if got, want := l.copies.Load(), uint64(l.queues[transacting].Counts.Acked*results.partitions); got < want {
 		return fmt.Errorf("%d of the %d messages of transactions have arrived", got, want)
 	}
 	committed, err := l.admin.Committed(ctx, "audit", events.name)
 	if err != nil {
 		return err
 	}
-	for t, reads := range map[topic]*[]history.Read{events: &l.streams[events].Reads, later: &l.delays.Reads} {
+	for _, t := range []topic{events, later} {
 		ends, err := l.admin.Offsets(ctx, t.name, protocol.End)
 		if err != nil {
 			return err
@@ -495,7 +577,7 @@ func (l *load) drained() error {
 				return fmt.Errorf("the group is at %+v, not at %+v", committed[i], p)
 			}
 		}
-		l.locked(func() { read = uint64(len(*reads)) })
+		l.locked(func() { read = uint64(len(l.reads[t])) })
 		if read < stored {
 			return fmt.Errorf("the reader of %s has %d of %d messages", t.name, read, stored)
 		}

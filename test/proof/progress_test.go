@@ -15,13 +15,13 @@ type activity struct {
 }
 
 type pulse struct {
-	began int64   // of the newest operation that has completed
-	ended []int64 // when each operation completed
+	began time.Duration   // of the newest operation that has completed
+	ended []time.Duration // when each operation completed
 }
 
 // progress tracks when each activity last got something done.
 type progress struct {
-	now func() int64
+	now func() time.Duration
 
 	mu     sync.Mutex
 	pulses map[activity]*pulse
@@ -33,12 +33,12 @@ type gaps struct{ producers, others time.Duration }
 
 const publishing = "producer "
 
-// bounded reports whether an activity is subject to check.MaxPause. Delays are not, since a clock that is behind
+// bounded reports whether an activity is subject to model.MaxPause. Delays are not, since a clock that is behind
 // postpones them.
 func bounded(name string) bool { return name != "reader of "+later.name }
 
 // expect registers an activity, and returns the function that reports an operation of it as complete.
-func (p *progress) expect(name string, partitions int) (done func(partition uint32, began int64)) {
+func (p *progress) expect(name string, partitions int) (done func(partition uint32, began time.Duration)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pulses, gap := make([]pulse, partitions), &p.gaps.others
@@ -48,19 +48,19 @@ func (p *progress) expect(name string, partitions int) (done func(partition uint
 	for i := range pulses {
 		p.pulses[activity{name, uint32(i)}] = &pulses[i]
 	}
-	return func(partition uint32, began int64) {
+	return func(partition uint32, began time.Duration) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		last, now := &pulses[partition], p.now()
 		if n := len(last.ended); n > 0 && bounded(name) {
-			*gap = max(*gap, time.Duration(now-last.ended[n-1]))
+			*gap = max(*gap, now-last.ended[n-1])
 		}
 		*last = pulse{max(last.began, began), append(last.ended, now)}
 	}
 }
 
 // since returns an error that names the activities that have completed nothing that began after a time.
-func (p *progress) since(t int64) error {
+func (p *progress) since(t time.Duration) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var stuck []string

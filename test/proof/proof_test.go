@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
 var (
@@ -31,7 +31,7 @@ var (
 const secondsPerFault = 3
 
 // longHold is the least duration of a long fault.
-const longHold = check.MaxPause + 2*time.Second
+const longHold = model.MaxPause + 2*time.Second
 
 // TestProof injects random faults under load. The seed fixes the faults, but not the timing of the processes.
 func TestProof(t *testing.T) {
@@ -98,7 +98,8 @@ func (r *round) step() {
 		r.settle()
 	}
 	n := pick(r.rng, r.members())
-	window := check.Window{Fault: fmt.Sprintf("fault %d (%s, %s)", r.injected+1, first.name, n), From: r.now()}
+	window := model.MaskedFault{Name: fmt.Sprintf("fault %d (%s, %s)", r.injected+1, first.name, n)}
+	window.From = r.now()
 	chosen, heals := []fault{first}, []func(){r.inject(first, n)}
 	if overlap {
 		time.Sleep(hold / 4)
@@ -122,7 +123,7 @@ func (r *round) step() {
 	for _, n := range r.members() {
 		n.awaitOK("/readyz")
 	}
-	window.To = r.now()
+	window.Until = r.now()
 	if !overlap && first.trait != disruptive {
 		r.windows = append(r.windows, window)
 	}
@@ -177,8 +178,8 @@ func (s *summary) add(r *round) {
 	s.rounds++
 	s.acked += r.acked.Load()
 	s.failed += r.failed.Load()
-	s.delayed += len(r.delays.Sent)
-	s.batches += len(r.batches)
+	s.delayed += len(r.delays.Publishes)
+	s.batches += len(r.group.Batches)
 	for _, q := range r.queues {
 		s.deliveries += len(q.Deliveries)
 	}

@@ -8,14 +8,14 @@ import (
 	"maps"
 	"os/exec"
 	"slices"
-	"strings"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
 // finish ends the load on a healed cluster, and checks all histories and all replicas.
@@ -30,30 +30,83 @@ func (l *load) finish() {
 	l.stopReceiving()
 	l.receivers.Wait()
 	l.note("checking")
-	for a, pulse := range l.progress.pulses {
-		if bounded(a.name) {
-			l.report("availability of "+a.name, check.Progress(a.partition, pulse.ended, l.windows), nil)
-		}
+	l.checkAvailability()
+	followed := &model.Reading{Reader: "the reader"}
+	for _, r := range l.reads[events] {
+		followed.Entries = append(followed.Entries, r.Entry)
 	}
-	final := l.contents(events.name)
-	l.report(events.name, l.streams[events].Check(final), nil)
-	l.report("group", check.Group(l.batches, final), l.batches)
-	final = l.contents(jobs.name)
-	l.report(jobs.name, l.streams[jobs].Check(final), l.streams[jobs])
-	for _, name := range slices.Sorted(maps.Keys(l.queues)) {
-		q := l.queues[name]
-		q.Letters = l.contents(name + "-letters")
-		l.report("queue-"+name, q.Check(final), q)
-	}
-	l.report(results.name, l.queues[transacting].Transactions(final, l.contents(results.name)), nil)
-	l.report(later.name, l.delays.Check(l.contents(later.name)), l.delays)
+	l.streams[events].Readings = []*model.Reading{followed}
+	l.checkStream(events)
+	l.group.Log = l.streams[events].Log
+	l.report("group", l.group.CheckDrained(), l.group)
+	l.checkStream(jobs)
+	l.checkQueues()
+	l.checkDelays()
 	for partition, accesses := range l.registers {
-		l.report(fmt.Sprint("register-", partition), check.Register(uint32(partition), accesses), accesses)
+		l.report(fmt.Sprint("register-", partition), model.CheckOffsetAccesses(accesses), accesses)
 	}
 	l.compareQueues()
 	l.verify()
 	l.requireAlive()
 	l.note("checked")
+}
+
+func (l *load) checkAvailability() {
+	for a, pulse := range l.progress.pulses {
+		if !bounded(a.name) {
+			continue
+		}
+		for _, fault := range l.windows {
+			l.report(fmt.Sprintf("availability of %s/%d", a.name, a.partition), fault.CheckPauses(pulse.ended), nil)
+		}
+	}
+}
+
+func (l *load) checkStream(t topic) {
+	s := l.streams[t]
+	s.Log = l.logOf(t, l.contents(t.name))
+	l.report(t.name, s.Check(), s)
+}
+
+func (l *load) checkQueues() {
+	l.queues[transacting].Outputs = l.logOf(jobs, l.contents(results.name))
+	for _, name := range slices.Sorted(maps.Keys(l.queues)) {
+		q := l.queues[name]
+		q.Log, q.Letters = l.streams[jobs].Log, l.logOf(jobs, l.contents(name+"-letters"))
+		l.report("queue-"+name, q.Check(), q)
+	}
+}
+
+// checkDelays takes the time at which a message was read for that of its release, because the brokers' clocks are
+// wrong. A message may be early by as much as a clock was ahead while it waited.
+func (l *load) checkDelays() {
+	read := make([][]string, later.partitions)
+	for _, r := range l.reads[later] {
+		read[r.Partition] = append(read[r.Partition], r.value)
+		var ahead time.Duration
+		for _, s := range l.skews {
+			if s.From <= r.at && s.Until >= sentAt(r.value) {
+				ahead = max(ahead, s.ahead)
+			}
+		}
+		l.delays.Stored = append(l.delays.Stored, &model.Message{Address: r.Address, Number: r.Number, Intact: r.Intact, At: r.at + ahead})
+	}
+	for partition, stored := range l.contents(later.name) {
+		l.report(fmt.Sprintf("the reader of %s/%d", later.name, partition), model.CheckSameValues(read[partition], stored), nil)
+	}
+	l.report(later.name, l.delays.Check(), l.delays)
+}
+
+// logOf identifies values, by partition and offset, among those that were sent to a topic.
+func (l *load) logOf(sentTo topic, values [][]string) model.Log {
+	log := model.Log{}
+	for partition := range uint32(len(values)) {
+		log[partition] = nil
+		for offset, value := range values[partition] {
+			log[partition] = append(log[partition], l.entry(sentTo, model.Address{Partition: partition, Offset: uint64(offset)}, value))
+		}
+	}
+	return log
 }
 
 // verify runs cluster verify, which compares the frames and checkpoints of all replicas, and the metadata.
@@ -68,7 +121,7 @@ func (c *cluster) verify() {
 }
 
 // report fails the test if there are violations, and saves the history next to the logs.
-func (c *cluster) report(name string, found check.Violations, history any) {
+func (c *cluster) report(name string, found model.Verdict, history any) {
 	if len(found) == 0 {
 		return
 	}
@@ -76,11 +129,7 @@ func (c *cluster) report(name string, found check.Violations, history any) {
 		c.expected(name, found)
 		return
 	}
-	var text strings.Builder
-	for _, v := range found[:min(len(found), 10)] {
-		fmt.Fprintf(&text, "\n%s", v)
-	}
-	c.t.Errorf("%s:%s", name, &text)
+	c.t.Errorf("%s:\n%s", name, found.Describe())
 	if history != nil {
 		require.NoError(c.t, json.NewEncoder(c.create(name+".json")).Encode(history))
 	}
@@ -104,7 +153,7 @@ func (c *cluster) asLeader(n *node, topic string, partition uint32, try func() e
 }
 
 // contents reads every replica of a topic by making its node the leader, and compares them.
-func (c *cluster) contents(topic string) (final check.Contents) {
+func (c *cluster) contents(topic string) (final [][]string) {
 	for _, p := range c.status(topic).Partitions {
 		require.GreaterOrEqual(c.t, len(p.Replicas), min(3, len(c.members())), "%+v", p)
 		for i, replica := range p.Replicas {
@@ -117,7 +166,7 @@ func (c *cluster) contents(topic string) (final check.Contents) {
 			if i == 0 {
 				final = append(final, values)
 			}
-			c.report(topic, check.Replica(n.name, p.Partition, values, final[p.Partition]), nil)
+			c.report(fmt.Sprintf("%s/%d on %s", topic, p.Partition, n), model.CheckSameValues(values, final[p.Partition]), nil)
 		}
 	}
 	return final
@@ -126,7 +175,7 @@ func (c *cluster) contents(topic string) (final check.Contents) {
 // requireContents checks that every replica of a topic has exactly the given values.
 func (c *cluster) requireContents(topic string, want ...[]string) {
 	for partition, got := range c.contents(topic) {
-		c.report(topic, check.Replica("the cluster", uint32(partition), got, want[partition]), nil)
+		c.report(fmt.Sprint(topic, "/", partition), model.CheckSameValues(got, want[partition]), nil)
 	}
 	c.verify()
 }
@@ -156,7 +205,7 @@ func (l *load) compareQueues() {
 					info, err = l.admin.DescribeSubscription(l.t.Context(), jobs.name, name)
 					return err
 				})
-				require.Equal(l.t, q.Counts, info.Counts, "queue %s while %s leads partition %d", name, replica.Client, p.Partition)
+				require.Equal(l.t, q.Counts, countsOf(info.Counts), "queue %s while %s leads partition %d", name, replica.Client, p.Partition)
 			}
 		}
 	}

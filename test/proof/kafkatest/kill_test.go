@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -17,8 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
-	"github.com/millrace-mq/millrace/test/history"
-	"github.com/millrace-mq/millrace/test/proof/check"
+	"github.com/millrace-mq/millrace/test/sim/model"
 )
 
 var (
@@ -73,24 +73,25 @@ func TestKafkaClientsLoseAndRepeatNothingWhenProcessesAreKilled(t *testing.T) {
 		l.awaitProgress()
 	}
 
-	final := l.finish()
+	l.stream.Log = l.finish()
+	l.group.Log = l.stream.Log
 	for _, p := range slices.Concat(c.nodes, c.gateways) {
 		require.False(t, p.process.Exited(), "%s has exited by itself", p.name)
 	}
 	stored, read, committed := 0, 0, 0
-	for _, values := range final {
-		stored += len(values)
+	for _, entries := range l.stream.Log {
+		stored += len(entries)
 	}
-	for _, b := range l.batches {
-		read += len(b.Values)
-		if b.Committed {
+	for _, c := range l.group.Commits {
+		read += len(c.Batch.Entries)
+		if c.Outcome == model.Done {
 			committed++
 		}
 	}
 	t.Logf("%d messages are stored; the group read %d, and %d commits were answered", stored, read, committed)
-	require.Empty(t, l.stream.Check(final))
-	require.Empty(t, check.Group(l.batches, final))
-	require.Len(t, slices.Concat(l.stream.Sent...), stored)
+	require.Empty(t, l.stream.Check().Describe())
+	require.Empty(t, l.group.CheckDrained().Describe())
+	require.Equal(t, len(l.stream.Sends), stored)
 }
 
 // load is franz-go's idempotent producers and the members of a group, and their history. Their options only observe.
@@ -101,16 +102,16 @@ type load struct {
 	senders, receivers         sync.WaitGroup
 
 	mu      sync.Mutex
-	stream  check.Stream
-	batches []check.Batch
-	epoch   uint32             // counts assignments, because a Kafka client does not see owner epochs
-	acked   [partitions]int64  // when the last acknowledged message was sent
-	written [partitions]uint64 // the end of the acknowledged messages
-	read    [partitions]uint64 // the end of what the group has read
+	stream  model.Stream // the value of a message is its number
+	group   model.Group
+	epoch   uint32                    // counts assignments, because a Kafka client does not see owner epochs
+	acked   [partitions]time.Duration // when the last acknowledged message was sent
+	written [partitions]uint64        // the end of the acknowledged messages
+	read    [partitions]uint64        // the end of what the group has read
 }
 
 func startLoad(c *cluster) *load {
-	l := &load{cluster: c, began: time.Now(), stream: check.Stream{Sent: make([][]history.Publish, producers)}}
+	l := &load{cluster: c, began: time.Now(), stream: model.Stream{Conditions: model.RealFaults()}, group: model.Group{Conditions: model.RealFaults()}}
 	var sending, receiving context.Context
 	sending, l.stopSending = context.WithCancel(c.t.Context())
 	receiving, l.stopReceiving = context.WithCancel(c.t.Context())
@@ -124,7 +125,14 @@ func startLoad(c *cluster) *load {
 	return l
 }
 
-func (l *load) now() int64 { return int64(time.Since(l.began)) }
+func (l *load) now() time.Duration { return time.Since(l.began) }
+
+// entry identifies a message that was read. While the load runs, the caller must hold mu.
+func (l *load) entry(partition uint32, offset uint64, value []byte) model.Entry {
+	number, err := strconv.Atoi(string(value))
+	sent := err == nil && number >= 0 && number < len(l.stream.Sends)
+	return model.Entry{Address: model.Address{Partition: partition, Offset: offset}, Number: number, Intact: sent}
+}
 
 func (l *load) client(options ...kgo.Opt) *kgo.Client {
 	c, err := kgo.NewClient(append(options, kgo.SeedBrokers(l.gateways[0].addr, l.gateways[1].addr))...)
@@ -136,25 +144,27 @@ func (l *load) produce(sending context.Context, producer int) {
 	c := l.client(kgo.ProducerOnDataLossDetected(func(_ string, partition int32) {
 		l.t.Errorf("producer %d was told that partition %d has lost messages", producer, partition)
 	}))
+	sender := &model.Producer{Label: fmt.Sprint("producer ", producer), Idempotent: true, Retries: true}
 	l.senders.Go(func() {
 		defer c.Close()
 		for n := 0; sending.Err() == nil; n++ {
-			p := history.Publish{Value: fmt.Sprint(producer, "/", n), Invoked: l.now()}
 			l.mu.Lock()
-			l.stream.Sent[producer] = append(l.stream.Sent[producer], p)
+			m := &model.Send{Call: model.Call{Start: l.now()}, Number: len(l.stream.Sends), Producer: sender, Reached: model.LevelQuorum}
+			l.stream.Sends = append(l.stream.Sends, m)
 			l.mu.Unlock()
-			c.Produce(l.t.Context(), &kgo.Record{Topic: topic, Key: []byte(p.Value), Value: []byte(p.Value)}, func(r *kgo.Record, err error) {
+			value := []byte(strconv.Itoa(m.Number))
+			c.Produce(l.t.Context(), &kgo.Record{Topic: topic, Key: value, Value: value}, func(r *kgo.Record, err error) {
 				if err != nil {
 					if l.t.Context().Err() == nil && !l.t.Failed() {
-						l.t.Errorf("publishing %s: %v", p.Value, err)
+						l.t.Errorf("publishing %s: %v", value, err)
 					}
 					return
 				}
 				l.mu.Lock()
 				defer l.mu.Unlock()
-				p.Outcome, p.Returned, p.Partition, p.Offset = history.Acked, l.now(), uint32(r.Partition), uint64(r.Offset)
-				l.stream.Sent[producer][n] = p
-				l.acked[p.Partition], l.written[p.Partition] = max(l.acked[p.Partition], p.Invoked), max(l.written[p.Partition], p.Offset+1)
+				m.End, m.Outcome = l.now(), model.Done
+				m.Partition, m.Offset, m.Located = uint32(r.Partition), uint64(r.Offset), true
+				l.acked[m.Partition], l.written[m.Partition] = max(l.acked[m.Partition], m.Start), max(l.written[m.Partition], m.Offset+1)
 			})
 			if n%5 == 0 {
 				time.Sleep(5 * time.Millisecond)
@@ -164,7 +174,8 @@ func (l *load) produce(sending context.Context, producer int) {
 	})
 }
 
-func (l *load) consume(receiving context.Context, member int) {
+func (l *load) consume(receiving context.Context, number int) {
+	member := &model.Member{Name: fmt.Sprint("member ", number), Left: model.Never}
 	var epochs [partitions]uint32
 	assigned := func(_ context.Context, _ *kgo.Client, gained map[string][]int32) {
 		l.mu.Lock()
@@ -184,9 +195,10 @@ func (l *load) consume(receiving context.Context, member int) {
 			accepted := slices.ContainsFunc(r.Topics[0].Partitions, func(r kmsg.OffsetCommitResponseTopicPartition) bool {
 				return r.Partition == p.Partition && r.ErrorCode == 0
 			})
-			for i := len(l.batches) - 1; i >= 0 && accepted; i-- {
-				if b := &l.batches[i]; b.Member == member && b.Partition == uint32(p.Partition) && int64(b.First)+int64(len(b.Values)) == p.Offset {
-					b.Committed = true
+			end := model.Address{Partition: uint32(p.Partition), Offset: uint64(p.Offset)}
+			for _, c := range slices.Backward(l.group.Commits) {
+				if accepted && c.Batch.Member == member && c.Address == end {
+					c.End, c.Outcome = l.now(), model.Done
 					break
 				}
 			}
@@ -200,16 +212,20 @@ func (l *load) consume(receiving context.Context, member int) {
 			l.mu.Lock()
 			fetches.EachPartition(func(p kgo.FetchTopicPartition) {
 				if p.Err != nil && receiving.Err() == nil {
-					l.t.Logf("member %d: %v", member, p.Err)
+					l.t.Logf("%s: %v", member.Name, p.Err)
 				}
 				if len(p.Records) == 0 {
 					return
 				}
-				b := check.Batch{Member: member, Partition: uint32(p.Partition), Epoch: epochs[p.Partition], First: uint64(p.Records[0].Offset)}
+				b := &model.Batch{Member: member, Partition: uint32(p.Partition), Epoch: epochs[p.Partition], First: uint64(p.Records[0].Offset), At: l.now()}
 				for _, r := range p.Records {
-					b.Values = append(b.Values, string(r.Value))
+					b.Entries = append(b.Entries, l.entry(b.Partition, uint64(r.Offset), r.Value))
 				}
-				l.batches, l.read[p.Partition] = append(l.batches, b), max(l.read[p.Partition], b.First+uint64(len(b.Values)))
+				// The client may commit the end of the batch at any time from now on.
+				end := model.Address{Partition: b.Partition, Offset: b.First + uint64(len(b.Entries))}
+				l.group.Commits = append(l.group.Commits, &model.Commit{Call: model.Call{Start: b.At}, Address: end, Batch: b})
+				l.group.Batches = append(l.group.Batches, b)
+				l.read[b.Partition] = max(l.read[b.Partition], end.Offset)
 			})
 			l.mu.Unlock()
 		}
@@ -223,12 +239,12 @@ func (l *load) awaitProgress() time.Duration {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if slices.Min(l.acked[:]) < began {
-			return fmt.Errorf("the last acknowledged messages were sent at %d, and it was %d", l.acked, began)
+			return fmt.Errorf("the last acknowledged messages were sent at %v, and it was %v", l.acked, began)
 		}
 		return nil
 	})
 	l.awaitGroup()
-	return time.Duration(l.now() - began).Round(100 * time.Millisecond)
+	return (l.now() - began).Round(100 * time.Millisecond)
 }
 
 // awaitGroup waits until the group has read everything that is acknowledged now.
@@ -249,14 +265,14 @@ func (l *load) awaitGroup() {
 }
 
 // finish ends the load once everything is acknowledged and read, and returns what the Go client finds in the topic.
-func (l *load) finish() check.Contents {
+func (l *load) finish() model.Log {
 	l.stopSending()
 	await(l.t, "the last acknowledgements", func(context.Context) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		for _, p := range slices.Concat(l.stream.Sent...) {
-			if p.Outcome != history.Acked {
-				return fmt.Errorf("%s has none", p.Value)
+		for _, m := range l.stream.Sends {
+			if m.Outcome != model.Done {
+				return fmt.Errorf("message %d has none", m.Number)
 			}
 		}
 		return nil
@@ -265,10 +281,10 @@ func (l *load) finish() check.Contents {
 	l.awaitGroup()
 	l.stopReceiving()
 	l.receivers.Wait()
-	final := make(check.Contents, partitions)
+	final := model.Log{}
 	for r, err := range l.admin.Read(l.t.Context(), topic, client.Until(protocol.End)) {
 		require.NoError(l.t, err)
-		final[r.Partition] = append(final[r.Partition], string(r.Value))
+		final[r.Partition] = append(final[r.Partition], l.entry(r.Partition, r.Offset, r.Value))
 	}
 	return final
 }

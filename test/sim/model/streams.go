@@ -53,6 +53,7 @@ type Send struct {
 	Value     int  // equal for equal values
 	Bytes     int  // of its key, headers and value
 	Keyed     bool // its key chose the partition
+	Pinned    bool // its producer chose the partition of Address
 	Tombstone bool
 	Due       time.Duration // 0 = not delayed
 
@@ -172,6 +173,7 @@ func (s *Stream) Check() (v Verdict) {
 	}
 	s.checkUnits(&v, copies)
 	s.checkOrder(&v, copies)
+	s.checkRealTime(&v)
 	s.checkKeys(&v)
 	s.checkWarnings(&v, copies)
 	s.checkNames(&v, copies)
@@ -230,6 +232,7 @@ func (s *Stream) checkLookups(v *Verdict) {
 			v.Require(false, "read/committed", "partition %d ended at %d, and now at %d", l.Partition, l.LogEnd, len(entries))
 			continue
 		}
+		s.checkEnd(v, l)
 		want := uint64(0)
 		for want < l.LogEnd && entries[want].At < l.Time {
 			want++

@@ -101,6 +101,7 @@ func (s *Stream) checkStored(v *Verdict, m *Send, copies []Entry) {
 	if len(copies) == 0 {
 		return
 	}
+	v.Require(!m.Pinned || copies[0].Partition == m.Partition, "publish/partition", "message %d was sent to partition %d, and is at %v", m.Number, m.Partition, copies[0].Address)
 	appended := copies[0].At
 	answeredFirst := m.Outcome != Done || m.Reached == LevelNone && !m.Atomic || m.Atomic && m.End-m.Start >= transactionWait || missing
 	inTime := appended >= m.Start-s.Slack && (answeredFirst || !s.Calm(m.End) || appended <= m.End+s.Slack)
