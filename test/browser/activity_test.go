@@ -129,16 +129,16 @@ func TestListsOfManyTopicsRefreshOnRequest(t *testing.T) {
 
 // With so many topics, no timer reloads the partitions.
 func TestPagesShowThatANodeFailed(t *testing.T) {
-	nodes := startNodes(t, "127.0.0.1:0")
-	c := connect(t, nodes[0].ports.Client)
-	b := startBrowser(t, nodes[0].url())
+	nodes := system.StartCluster(t, system.ClusterOptions{API: true})
+	c := connect(t, nodes[0].Client)
+	b := startBrowser(t, consoleURL(nodes[0].API))
 	b.open("/cluster")
 	b.see(".tiles", "Nodes up3 of 3")
 	ensureTopic(t, c, "orders", client.TopicPartitions(3), client.TopicReplicas(1))
 	_, err := c.CreateSubscription(t.Context(), "orders", protocol.SubscriptionSpec{Name: "shipping"}, false)
 	require.NoError(t, err)
 	for n := range 3 {
-		response, err := http.Post(fmt.Sprint(nodes[0].url(), "v1/topics/orders/messages?key=k&partition=", n), "text/plain", strings.NewReader("paid"))
+		response, err := http.Post(fmt.Sprint(consoleURL(nodes[0].API), "v1/topics/orders/messages?key=k&partition=", n), "text/plain", strings.NewReader("paid"))
 		require.NoError(t, err)
 		require.NoError(t, response.Body.Close())
 	}
@@ -151,7 +151,7 @@ func TestPagesShowThatANodeFailed(t *testing.T) {
 	b.see("main button", "Refresh")
 	b.until(`[...document.querySelectorAll('.scroll')].every(e => e.scrollWidth <= e.clientWidth)`)
 
-	nodes[2].process.Kill()
+	nodes[2].Kill()
 	b.until(`/^orders\dnone/.test(find('tr', 'orders')?.textContent)`)
 	b.screenshot("node-down")
 	b.open("/groups")

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // unreadable lists the parts of a page that are too wide, and the texts of wanted that no row shows. A text is shown if
@@ -42,15 +44,15 @@ func (b *browser) assertFits(name, wanted string) {
 }
 
 func TestRealDataFitsWhileANodeIsStopped(t *testing.T) {
-	nodes := startNodes(t, "127.0.0.1:0")
-	b := startBrowser(t, nodes[0].url())
+	nodes := system.StartCluster(t, system.ClusterOptions{API: true})
+	b := startBrowser(t, consoleURL(nodes[0].API))
 	b.open("/cluster")
 	b.see(".tiles", "Nodes up3 of 3")
-	fillBilling(t, connect(t, nodes[0].ports.Client))
+	fillBilling(t, connect(t, nodes[0].Client))
 	b.open(billingPage)
 	b.see(".diagnosis", "No worker")
 
-	nodes[1].process.Kill()
+	nodes[1].Kill()
 	b.open("/cluster?topic=" + billingTopic)
 	b.see(".tiles", "Nodes up2 of 3")
 	b.see(".tiles", "Without a leader0")

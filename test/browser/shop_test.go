@@ -27,7 +27,9 @@ type broker struct {
 
 type addresses struct{ Client, API string }
 
-func (a addresses) url() string { return "http://" + a.API + "/" }
+func (a addresses) url() string { return consoleURL(a.API) }
+
+func consoleURL(api string) string { return "http://" + api + "/" }
 
 func startBroker(t testing.TB, dir string, args []string, opts ...client.Option) *broker {
 	b := &broker{t: t, dir: dir, args: args}

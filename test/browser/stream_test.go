@@ -23,7 +23,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/test/testenv/freeport"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -133,24 +132,6 @@ func (c cutter) Write(p []byte) (int, error) {
 	return c.ResponseWriter.Write(p)
 }
 
-// startNodes starts a cluster of three, whose first node has its API at the given address.
-func startNodes(t *testing.T, api string) (nodes []*broker) {
-	secret, first := filepath.Join(t.TempDir(), "secret"), freeAddr(t)
-	require.NoError(t, os.WriteFile(secret, []byte("0123456789abcdef0123456789"), 0o600))
-	for i := range 3 {
-		b := &broker{t: t, dir: t.TempDir(), args: []string{"--cluster.secret_file", secret, "--peer", freeAddr(t), "--join", first}}
-		b.ports.Client, b.ports.API = freeport.Reserve(t), freeport.Reserve(t)
-		if i == 0 {
-			b.ports.API, b.args = api, []string{"--cluster.secret_file", secret, "--peer", first}
-			p := system.Start(t, exec.Command(system.Binary(t), "cluster", "init", "--data-dir", b.dir))
-			require.Zero(t, p.Wait(t), "%s", &p.Stderr)
-		}
-		b.start()
-		nodes = append(nodes, b)
-	}
-	return nodes
-}
-
 // Three implementations of EventSource follow a topic of 1 and one of 33 partitions: directly, through nginx, and through
 // a proxy that cuts an event in two. Messages are published while they are disconnected.
 func TestEventSourceNeverSkipsOrGivesUp(t *testing.T) {
@@ -198,8 +179,10 @@ func TestEventSourceNeverSkipsOrGivesUp(t *testing.T) {
 	startBrowser(t, control.URL+"/page/chromium/cut")
 	require.Eventually(t, func() bool { return len(ready) == cap(ready) }, system.Patience, 10*time.Millisecond)
 	direct.Close()
-	nodes := startNodes(t, api)
-	first, c := nodes[0], connect(t, nodes[1].ports.Client)
+	nodes := system.NewCluster(t, system.ClusterOptions{API: true})
+	nodes[0].Listen.API = api
+	nodes.Start(t)
+	first, c := nodes[0], connect(t, nodes[1].Client)
 	create := func() {
 		ensureTopic(t, c, "quiet", client.TopicPartitions(1), client.TopicReplicas(3))
 		ensureTopic(t, c, "wide", client.TopicPartitions(33), client.TopicReplicas(3))
@@ -216,30 +199,30 @@ func TestEventSourceNeverSkipsOrGivesUp(t *testing.T) {
 	f.await("cursor")
 
 	// A crash before the first message.
-	first.process.Kill()
+	first.Kill()
 	send("one")
 	f.await("interrupted", "interrupted")
-	first.start()
+	first.Start(t)
 	f.await("message one")
 
 	// A loss of quorum, which both the open streams and their reconnects meet.
-	nodes[1].process.Signal(t, syscall.SIGSTOP)
-	nodes[2].process.Signal(t, syscall.SIGSTOP)
+	nodes[1].Signal(t, syscall.SIGSTOP)
+	nodes[2].Signal(t, syscall.SIGSTOP)
 	f.await("problem", "problem")
-	nodes[1].process.Signal(t, syscall.SIGCONT)
-	nodes[2].process.Signal(t, syscall.SIGCONT)
+	nodes[1].Signal(t, syscall.SIGCONT)
+	nodes[2].Signal(t, syscall.SIGCONT)
 	send("two")
 	f.await("message two")
 
 	// A drain, during which the topics are created again and grow past the cursors.
-	first.process.Signal(t, syscall.SIGTERM)
-	require.Zero(t, first.process.Wait(t))
+	first.Signal(t, syscall.SIGTERM)
+	require.Zero(t, first.Wait(t))
 	remove()
 	create()
 	for _, value := range []string{"three", "four", "five"} {
 		send(value)
 	}
-	first.start()
+	first.Start(t)
 	f.await("reset", "message five")
 
 	remove()

@@ -3,7 +3,6 @@
 package compat
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -11,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -106,68 +104,80 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 		defer func() { require.NoError(t, broker.stop()) }()
 		runReleasedClient(t, bin, dir, broker.Client)
 		runFeatureClient(t, bin, dir, broker.Client)
-		leaveUnfinished(t, bin, dir, broker, "1")
+		leaveUnfinished(t, bin, dir, system.Ports{Client: broker.Client, API: broker.API}, "1")
 	})
 	inParallel(t, "rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, old) })
 	inParallel(t, "upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, old) })
-	inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
-	inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })
+	inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startNodes(t, old, 1)) })
+	inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startNodes(t, old, 3)) })
 	inParallel(t, "on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
 		}
-		dir := t.TempDir()
-		s := newSession(dir)
-		s.env = adminEnv(startCluster(t, system.Binary(t), dir)[2].Client)
+		nodes := startNodes(t, system.Binary(t), 3)
+		s := newSession(nodes[0].dir)
+		s.env = adminEnv(nodes[2].Client)
 		lines := slices.Concat(online, cleanup)
 		require.NoError(t, s.commands(old, lines))
 		want := promisedOf(t, lines...)
 		require.Empty(t, Missing(want, s.facts), "new facts:\n%s", strings.Join(Missing(s.facts, want), "\n"))
 
-		dir = t.TempDir()
-		runReleasedClient(t, bin, dir, startCluster(t, system.Binary(t), dir)[2].Client)
+		nodes = startNodes(t, system.Binary(t), 3)
+		runReleasedClient(t, bin, nodes[0].dir, nodes[2].Client)
 	})
 }
 
-// nodeProcess is a node of a cluster of processes.
+// nodeProcess is a broker with authentication. Commands run in dir, which has its data directory.
 type nodeProcess struct {
-	*server
-	dir   string
-	flags []string
+	*system.Node
+	dir string
 }
 
-// hosts counts the calls of ownLoopback.
-var hosts atomic.Uint32
-
-// ownLoopback returns any port of a new loopback address, so that no other test takes the ports of a node while it
-// restarts.
-func ownLoopback() string { return fmt.Sprintf("127.1.0.%d:0", 1+hosts.Add(1)%254) }
-
-// startCluster runs three nodes until the test ends, the first one in dir.
-func startCluster(t *testing.T, binary, dir string) (nodes []*nodeProcess) {
-	flags, err := foundCluster(binary, dir)
-	require.NoError(t, err)
-	for i := range 3 {
-		n, anyPort := &nodeProcess{dir: dir, flags: flags}, ownLoopback()
-		n.start(t, binary, anyPort, anyPort)
-		if i == 0 {
-			flags = append(flags, "--join", n.Peer)
-		}
-		nodes, dir = append(nodes, n), t.TempDir()
+// newNodes prepares a cluster or a standalone broker, which must stop cleanly when the test ends.
+func newNodes(t *testing.T, binary string, size int, flags ...string) (cluster system.Cluster, nodes []*nodeProcess) {
+	stopAtTheEnd := func(program string, args ...string) *system.Server {
+		s := system.StartServer(t, exec.Command(program, args...))
+		t.Cleanup(func() {
+			if !s.Exited() {
+				s.Stop(t)
+			}
+		})
+		return s
 	}
+	cluster = system.NewCluster(t, system.ClusterOptions{Nodes: size, Program: binary, API: true, Run: stopAtTheEnd, Flags: system.WithDefaults(flags, "--auth", "on")})
+	for _, n := range cluster {
+		nodes = append(nodes, &nodeProcess{n, n.Dir})
+		n.Dir = filepath.Join(n.Dir, "data")
+	}
+	return cluster, nodes
+}
+
+// startNodes runs a cluster or a standalone broker. The directory of the first node has the password of admin.
+func startNodes(t *testing.T, binary string, size int) []*nodeProcess {
+	var flags []string
+	if size > 1 {
+		flags = []string{"--cluster.secret_file", system.SecretFile(t, "sixteen bytes or more")}
+	}
+	cluster, nodes := newNodes(t, binary, size, flags...)
+	require.NoError(t, addAdmin(binary, nodes[0].dir))
+	cluster.Start(t)
 	return nodes
 }
 
-func (n *nodeProcess) start(t *testing.T, binary, clientAddr, peerAddr string) {
-	s, err := launch(binary, n.dir, slices.Concat(n.flags, apiFlags, []string{"--listen", clientAddr, "--peer", cmp.Or(peerAddr, "off")})...)
-	require.NoError(t, err)
-	n.server = s
-	t.Cleanup(func() {
-		require.NoError(t, s.stop())
-		if t.Failed() {
-			t.Logf("log of %s at %s:\n%s", binary, s.Client, &s.log)
-		}
-	})
+// restore has a program restore an archive or a store of the node's directory, and starts a standalone broker on that.
+func (n *nodeProcess) restore(t *testing.T, binary, source string, flags ...string) *system.Node {
+	cluster, _ := newNodes(t, binary, 1, flags...)
+	restored := cluster[0]
+	n.command(t, binary, "restore "+source+" "+restored.Dir, true)
+	restored.Start(t)
+	return restored
+}
+
+// start starts the node with a program, and waits until it is in sync.
+func (n *nodeProcess) start(t *testing.T, binary string, flags ...string) {
+	n.Program = binary
+	n.Start(t, flags...)
+	n.AwaitOK(t, "/syncz")
 }
 
 // runReleasedClient runs testdata/releaseclient against a broker without topics.

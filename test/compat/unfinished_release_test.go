@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth/certs"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // carriedWork is work that stays unfinished while the brokers change their version.
@@ -61,7 +62,7 @@ func (w *carriedWork) leaveBacklog() {
 
 // leave runs a round of the release's unfinishedClients, adds a user with a rule, and revokes a certificate.
 func (w *carriedWork) leave(round string) {
-	leaveUnfinished(w.t, filepath.Dir(w.old), w.node.dir, w.node.server, round)
+	leaveUnfinished(w.t, filepath.Dir(w.old), w.node.dir, w.node.Ports, round)
 	w.node.command(w.t, w.old, "user add teller-"+round+" --new-password password", true)
 	w.node.command(w.t, w.old, "acl add teller-"+round+" write transaction:"+round, true)
 	w.node.command(w.t, w.old, "acl revoke "+fingerprintOf(round), true)
@@ -91,21 +92,19 @@ func (w *carriedWork) commit() {
 
 // finishBackup has the release restore an archive or a store, and complete a round in it.
 func (w *carriedWork) finishBackup(source, round string) {
-	restored := &nodeProcess{dir: w.t.TempDir(), flags: []string{"--auth", "off"}}
-	w.node.command(w.t, w.old, "restore "+source+" "+restored.dir+"/data", true)
-	restored.start(w.t, w.old, "127.0.0.1:0", "")
+	restored := w.node.restore(w.t, w.old, source, "--auth", "off")
 	c, err := client.Open(w.t.Context(), restored.Client)
 	require.NoError(w.t, err)
 	unfinished{w.t, newest, c, round}.finishRestored()
 	require.NoError(w.t, c.Close())
-	require.NoError(w.t, restored.stop())
+	restored.Stop(w.t)
 }
 
 // unfinishedClients are the programs in testdata with which the release leaves unfinished work.
 var unfinishedClients = []string{"flowclient", "filterclient", "rewindclient"}
 
 // leaveUnfinished runs a round of those programs, which are in the directory bin.
-func leaveUnfinished(t *testing.T, bin, dir string, broker *server, round string) {
+func leaveUnfinished(t *testing.T, bin, dir string, broker system.Ports, round string) {
 	for _, name := range unfinishedClients {
 		got, err := run(filepath.Join(bin, name), dir, nil, "", broker.Client, adminPassword, round, broker.API)
 		require.NoError(t, err)

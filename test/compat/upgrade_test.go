@@ -35,10 +35,9 @@ const (
 // upgradeOneNodeAtATime follows the runbook in docs/operations/cluster.md on a cluster of the binary old, under load and with
 // a backlog. After each step the upgraded node and an old one each lead everything in turn.
 func upgradeOneNodeAtATime(t *testing.T, old string) {
-	nodes := startCluster(t, old, t.TempDir())
+	nodes := startNodes(t, old, 3)
 	var addrs []string
 	for _, n := range nodes {
-		require.NoError(t, n.await("/syncz"))
 		addrs = append(addrs, n.Client)
 	}
 	all := strings.Join(addrs, ",")
@@ -71,11 +70,10 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 
 	var topics []string
 	for i, n := range nodes {
-		require.NoError(t, n.await("/restartz"))
-		require.NoError(t, n.stop())
+		n.AwaitOK(t, "/restartz")
+		n.Stop(t)
 		l.awaitProgress(t)
-		n.start(t, system.Binary(t), n.Client, n.Peer)
-		require.NoError(t, n.await("/syncz"))
+		n.start(t, system.Binary(t))
 		for turn, leader := range nodes[i:min(i+2, len(nodes))] {
 			leadEverything(t, c, leader)
 			l.awaitProgress(t)
@@ -98,7 +96,7 @@ func upgradeOneNodeAtATime(t *testing.T, old string) {
 		require.Equal(t, topic, oldCLI(all, "consume", topic, "--to", "end", "-f", "%s"))
 	}
 	for _, n := range nodes {
-		require.NoError(t, n.await("/syncz"))
+		n.AwaitOK(t, "/syncz")
 	}
 	requireSchema(all, topics[0])
 	oldCLI(all, "cluster", "verify")

@@ -3,11 +3,9 @@
 package compat
 
 import (
-	"cmp"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -18,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/rpc"
-	"github.com/millrace-mq/millrace/test/testenv/freeport"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -93,13 +90,9 @@ func (n *nodeProcess) awaitLevel(t *testing.T, level meta.Level) {
 // restartAll restarts each node with another program.
 func restartAll(t *testing.T, nodes []*nodeProcess, binary string, flags ...string) {
 	for _, n := range nodes {
-		require.NoError(t, n.await("/restartz"))
-		require.NoError(t, n.stop())
-		usual := n.flags
-		n.flags = slices.Concat(usual, flags)
-		n.start(t, binary, n.Client, n.Peer)
-		n.flags = usual
-		require.NoError(t, n.await("/syncz"))
+		n.AwaitOK(t, "/restartz")
+		n.Stop(t)
+		n.start(t, binary, flags...)
 	}
 }
 
@@ -114,7 +107,6 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 	}
 	var addrs []string
 	for _, n := range nodes {
-		require.NoError(t, n.await("/syncz"))
 		addrs = append(addrs, n.Client)
 	}
 	c, err := client.Open(t.Context(), strings.Join(addrs, ","), client.User("admin", adminPassword))
@@ -152,15 +144,13 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 	require.NoError(t, storePoint(current, first.dir, adminEnv(first.Client), backup))
 
 	// The old release gets a crashed node, and in a cluster also stopped ones.
-	require.NoError(t, first.cmd.Process.Kill())
-	require.Error(t, first.cmd.Wait())
+	first.Kill()
 	if !clustered {
 		data := filepath.Join(first.dir, "data")
 		requireChunks(t, data, "topics/reports-checkpointed.*/0")
 		requireAppendedAccess(t, data, `"logged"`)
 	}
-	first.start(t, old, first.Client, first.Peer)
-	require.NoError(t, first.await("/syncz"))
+	first.start(t, old)
 	restartAll(t, nodes[1:], old)
 	l.awaitProgress(t)
 	l.account(t, c)
@@ -198,9 +188,7 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 	first.command(t, current, backup+"complete.tar", true)
 	require.Contains(t, first.command(t, current, "restore complete.tar restored --topic later", false), "can still return to release "+newest.Version)
 	for archive, want := range map[string]string{"held.tar": "upgrade: held", "complete.tar": "upgrade: complete"} {
-		n := &nodeProcess{dir: t.TempDir(), flags: holdFlags}
-		first.command(t, current, "restore "+archive+" "+n.dir+"/data", true)
-		n.start(t, current, freeport.Reserve(t), "")
+		n := first.restore(t, current, archive, holdFlags...)
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
 	}
 	require.Contains(t, first.command(t, old, "restore complete.tar refused", false), "from a newer millrace")
@@ -209,39 +197,32 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 
 // requireRefusedBy stops a node whose upgrade is complete, and requires that a release does not start in its place.
 func (n *nodeProcess) requireRefusedBy(t *testing.T, old string) {
-	require.NoError(t, n.stop())
-	args := serverArgs(slices.Concat(n.flags, []string{"--listen", n.Client, "--peer", cmp.Or(n.Peer, "off")}))
-	got, err := run(old, n.dir, nil, "", args...)
+	n.Stop(t)
+	got, err := run(old, n.dir, nil, "", n.Args()...)
 	require.NoError(t, err)
 	require.NotZero(t, got.exit)
 	require.Contains(t, got.stderr, "written by a newer version")
 
 	n.command(t, system.Binary(t), "verify data", true)
-	n.start(t, system.Binary(t), n.Client, n.Peer)
-	require.NoError(t, n.await("/syncz"))
+	n.start(t, system.Binary(t))
 }
 
 // upgradeWithAMemberDown upgrades two nodes while the third is down, which then returns with the binary old.
 func upgradeWithAMemberDown(t *testing.T, old string) {
-	current, nodes := system.Binary(t), startCluster(t, old, t.TempDir())
+	current, nodes := system.Binary(t), startNodes(t, old, 3)
 	first, absent := nodes[0], nodes[2]
-	for _, n := range nodes {
-		require.NoError(t, n.await("/syncz"))
-	}
 	first.prepareGated(t, old, "cluster backup ")
-	require.NoError(t, absent.await("/restartz"))
-	require.NoError(t, absent.stop())
+	absent.AwaitOK(t, "/restartz")
+	absent.Stop(t)
 	for _, n := range nodes[:2] {
-		require.NoError(t, n.stop())
-		n.start(t, current, n.Client, n.Peer)
-		require.NoError(t, n.await("/syncz"))
+		n.Stop(t)
+		n.start(t, current)
 	}
 	first.awaitLevel(t, newest.Level)
 	first.requireGated(t, absent.Client+" is down")
 	first.command(t, current, "produce meanwhile value", true)
 
-	absent.start(t, old, absent.Client, absent.Peer)
-	require.NoError(t, absent.await("/syncz"))
+	absent.start(t, old)
 	require.Equal(t, "value", first.command(t, old, "consume meanwhile --to end -f %s -q --no-routing -a "+absent.Client, true))
 	restartAll(t, nodes[2:], current)
 	for _, n := range nodes {
@@ -250,12 +231,4 @@ func upgradeWithAMemberDown(t *testing.T, old string) {
 	for _, line := range gatedCommands {
 		first.command(t, current, line, true)
 	}
-}
-
-// startStandalone runs a broker that can be restarted, like the nodes of startCluster.
-func startStandalone(t *testing.T, binary string) []*nodeProcess {
-	n := &nodeProcess{dir: t.TempDir()}
-	require.NoError(t, addAdmin(binary, n.dir))
-	n.start(t, binary, ownLoopback(), "")
-	return []*nodeProcess{n}
 }

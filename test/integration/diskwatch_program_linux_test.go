@@ -60,17 +60,14 @@ func TestEveryDiskCallCanFailOrBlock(t *testing.T) {
 	defer cases.Wait()
 	// The cases mostly wait, so -parallel would be too low a limit. Without any, their brokers would starve other tests.
 	running := make(chan struct{}, 5)
-	hosts := 0
 	for _, call := range diskCalls {
 		for _, fault := range []string{"fails", "blocks"} {
-			hosts++
-			host := fmt.Sprintf("127.%d.61.%d", 1+os.Getpid()%250, hosts)
 			running <- struct{}{}
 			cases.Go(func() {
 				defer func() { <-running }()
 				for _, nodes := range []int{1, 3} {
 					t.Run(fmt.Sprintf("%s %s on %d", call.name, fault, nodes), func(t *testing.T) {
-						newScene(t, host, nodes).play(call, fault == "blocks")
+						newScene(t, nodes).play(call, fault == "blocks")
 					})
 				}
 			})
@@ -113,7 +110,7 @@ func (s *scene) play(call diskCall, blocks bool) {
 
 	tracer.Kill()
 	if sick.Exited() {
-		s.nodes[0] = system.Serve(s, system.Binary(s), s.args...)
+		sick.Start(s)
 	}
 	s.eventually("a publish after the fault", s.publish)
 	s.eventually("a read after the fault", s.readAll)
@@ -150,44 +147,29 @@ func (s *scene) requireAlive() {
 // scene is one or three brokers. The first leads the topic "orders", and gets the fault.
 type scene struct {
 	*testing.T
-	nodes  []*system.Server
-	addrs  string
-	dir    string   // of the first node
-	args   []string // likewise
+	nodes  system.Cluster
 	client *client.Client
 }
 
 // stored is published before the fault. A large value fills half a segment and leaves by sendfile.
 var stored = [][]byte{[]byte("small"), bytes.Repeat([]byte("a"), 40<<10), bytes.Repeat([]byte("b"), 40<<10)}
 
-func newScene(t *testing.T, host string, nodes int) *scene {
-	addrs := system.FreeAddrs(t, host, 2*nodes)
-	clients, peers := addrs[:nodes], addrs[nodes:]
-	s := &scene{T: t, addrs: strings.Join(clients, ",")}
-	for i := range nodes {
-		dir := t.TempDir()
-		// With the journal, a write may or may not be deferred to the flush, whose failure ends the process.
-		args := []string{"server", "--data-dir", dir, "--listen", clients[i], "--http", "127.0.0.1:0", "--api", "off", "--storage.journal_bytes", "0"}
-		if nodes > 1 {
-			args = append(args, "--peer", peers[i], "--join", peers[0], "--cluster.balance", "off", "--cluster.election_timeout", "2s")
-		}
-		if i == 0 {
-			s.dir, s.args = dir, args
-		}
-		if i == 0 && nodes > 1 {
-			s.command("cluster", "init", "--data-dir", dir)
-		}
-		s.nodes = append(s.nodes, system.Serve(t, system.Binary(t), args...))
+func newScene(t *testing.T, nodes int) *scene {
+	// With the journal, a write may or may not be deferred to the flush, whose failure ends the process.
+	flags := []string{"--storage.journal_bytes", "0"}
+	if nodes > 1 {
+		flags = append(flags, "--cluster.balance", "off", "--cluster.election_timeout", "2s")
 	}
+	s := &scene{T: t, nodes: system.StartCluster(t, system.ClusterOptions{Nodes: nodes, Flags: flags})}
 	var err error
-	s.client, err = client.Open(t.Context(), s.addrs)
+	s.client, err = client.Open(t.Context(), s.nodes.Clients())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.client.Close() }) // requests may have been cut short
 	s.create("orders")
 	require.NoError(t, s.publish(t.Context()))
 	if nodes > 1 {
 		system.Await(t, "a quorum without the first node", func() bool { return strings.Contains(s.get("/restartz"), "can be stopped") })
-		s.command("cluster", "transfer", "orders/0", "--to", clients[0])
+		s.command("cluster", "transfer", "orders/0", "--to", s.nodes[0].Client)
 	}
 	s.eventually("a read before the fault", s.readAll)
 	return s
@@ -210,7 +192,7 @@ func (s *scene) inject(call diskCall, blocks bool) *system.Process {
 	}
 	args := []string{"-f", "-o", os.DevNull, "-p", strconv.Itoa(s.nodes[0].PID), "-e", "trace=" + syscalls, "-e", "inject=" + syscalls + ":" + effect}
 	if call.onSegments {
-		segments, err := filepath.Glob(filepath.Join(s.dir, "topics", "orders.*", "0", "*.wal"))
+		segments, err := filepath.Glob(filepath.Join(s.nodes[0].Dir, "topics", "orders.*", "0", "*.wal"))
 		require.NoError(s, err)
 		for _, name := range segments {
 			args = append(args, "-P", name)
@@ -277,7 +259,7 @@ func (s *scene) command(args ...string) {
 	s.Helper()
 	s.eventually(strings.Join(args, " "), func(context.Context) error {
 		cmd := exec.Command(system.Binary(s), args...)
-		cmd.Env = []string{"MILLRACE_ADDR=" + s.addrs}
+		cmd.Env = []string{"MILLRACE_ADDR=" + s.nodes.Clients()}
 		if p := system.Start(s, cmd); p.Wait(s) != 0 {
 			return fmt.Errorf("%s%s", &p.Stdout, &p.Stderr)
 		}

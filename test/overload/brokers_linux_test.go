@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -31,7 +30,7 @@ var (
 var sizes = []int{1000, 10_000}
 
 // brokers is a standalone broker or the nodes of a cluster.
-type brokers []*system.Server
+type brokers []*system.Node
 
 // eachLayout runs a benchmark for a standalone broker and for three nodes.
 func eachLayout(b *testing.B, run func(b *testing.B, nodes brokers)) {
@@ -40,37 +39,17 @@ func eachLayout(b *testing.B, run func(b *testing.B, nodes brokers)) {
 	}
 }
 
-func startBrokers(b *testing.B, count int) (nodes brokers) {
-	binary := *program
-	if binary == "" {
-		binary = system.Binary(b)
-	}
-	for i := range count {
-		dir := b.TempDir()
-		args := []string{"server", "--data-dir", dir, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log.level", "warn",
-			"--limits.topics", "20000", "--limits.connections", "15000"}
-		if count > 1 {
-			args = append(args, "--peer", "127.0.0.1:0")
-		}
-		if i > 0 {
-			args = append(args, "--join", nodes[0].Peer)
-		} else if count > 1 {
-			out, err := exec.Command(binary, "cluster", "init", "--data-dir", dir).CombinedOutput()
-			require.NoError(b, err, "%s", out)
-		}
-		nodes = append(nodes, system.Serve(b, binary, args...))
-	}
+func startBrokers(b *testing.B, count int) brokers {
+	flags := []string{"--log.level", "warn", "--limits.topics", "20000", "--limits.connections", "15000"}
+	nodes := brokers(system.StartCluster(b, system.ClusterOptions{Nodes: count, Program: *program, Flags: flags}))
 	nodes.awaitInSync(b)
 	return nodes
 }
 
 // client returns a client that prefers one node, and knows the others.
 func (nodes brokers) client(b *testing.B, first int) *client.Client {
-	var addrs []string
-	for i := range nodes {
-		addrs = append(addrs, nodes[(first+i)%len(nodes)].Client)
-	}
-	c, err := client.Open(b.Context(), strings.Join(addrs, ","))
+	first %= len(nodes)
+	c, err := client.Open(b.Context(), system.Cluster(slices.Concat(nodes[first:], nodes[:first])).Clients())
 	require.NoError(b, err)
 	b.Cleanup(func() { _ = c.Close() }) // its node may have been killed
 	return c
@@ -99,7 +78,7 @@ func (nodes brokers) coordinator(b *testing.B) int {
 	}
 	s, err := adminwire.AskStatus(b.Context(), raw.Of(nodes.client(b, 0)), "")
 	require.NoError(b, err)
-	i := slices.IndexFunc(nodes, func(n *system.Server) bool { return n.Client == s.Metadata.Leader })
+	i := system.Cluster(nodes).Index(s.Metadata.Leader)
 	require.GreaterOrEqual(b, i, 0, "the metadata has no leader")
 	return i
 }
@@ -129,7 +108,7 @@ func (nodes brokers) cost(b *testing.B, what string, work func()) time.Duration 
 }
 
 // saveProfile records the next five seconds of a node.
-func saveProfile(n *system.Server, file string) error {
+func saveProfile(n *system.Node, file string) error {
 	response, err := http.Get("http://" + n.HTTP + "/debug/pprof/profile?seconds=5")
 	if err != nil {
 		return err

@@ -3,7 +3,6 @@ package overload
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,9 +23,8 @@ const (
 
 // cluster is three nodes with TLS, SCRAM and the HTTP API.
 type cluster struct {
-	nodes []container
-	start []func() container // starts the node with that index
-	tls   *tls.Config        // for clients
+	nodes system.Cluster
+	tls   *tls.Config // for clients
 
 	caFile, certFile, keyFile, passwordFile string
 }
@@ -52,33 +50,9 @@ func startCluster(t *testing.T, l limits, flags ...string) *cluster {
 	program := binary("millrace", func() string { return system.Binary(t) })
 	c := new(cluster)
 	c.writeCredentials(t)
-	peers := system.FreeAddrs(t, "127.0.0.1", 3)
-	for _, peer := range peers {
-		addrs := system.FreeAddrs(t, "127.0.0.1", 3)
-		args := []string{"server", "--data-dir", t.TempDir(), "--listen", addrs[0], "--http", addrs[1], "--api", addrs[2],
-			"--peer", peer, "--join", strings.Join(peers, ","), "--cluster.bootstrap", "on",
-			"--tls.cert", c.certFile, "--tls.key", c.keyFile, "--cluster.tls_ca", c.caFile, "--cluster.tls_names", "127.0.0.1",
-			"--auth", "on", "--cluster.admin_password_file", c.passwordFile}
-		start := func() container { return startContainer(t, l, program, append(args, flags...)...) }
-		c.start = append(c.start, start)
-		c.nodes = append(c.nodes, start())
-	}
-	for _, n := range c.nodes {
-		n.Ready(t)
-	}
-	c.awaitSync(t)
+	c.nodes = system.StartCluster(t, system.ClusterOptions{Program: program, Flags: flags, API: true, Run: l.runner(t),
+		AdminPasswordFile: c.passwordFile, Cert: c.certFile, Key: c.keyFile, CA: c.caFile})
 	return c
-}
-
-func (c *cluster) awaitSync(t *testing.T) {
-	for _, n := range c.nodes {
-		system.Await(t, "a node to be in sync", func() bool {
-			response, err := http.Get("http://" + n.HTTP + "/syncz")
-			require.NoError(t, err)
-			defer response.Body.Close()
-			return response.StatusCode == http.StatusOK
-		})
-	}
 }
 
 func (c *cluster) writeCredentials(t *testing.T) {
@@ -106,19 +80,10 @@ func run(t *testing.T, dir, program string, args ...string) {
 	require.NoError(t, err, "%s", out)
 }
 
-// addrs returns the client addresses, separated by commas.
-func (c *cluster) addrs() string {
-	var list []string
-	for _, n := range c.nodes {
-		list = append(list, n.Client)
-	}
-	return strings.Join(list, ",")
-}
-
 // open returns a client of the administrator, which is closed when the test ends.
 func (c *cluster) open(t *testing.T, options ...client.Option) *client.Client {
 	login := []client.Option{client.TLS(c.tls), client.UserFile(adminUser, c.passwordFile), client.WaitForBroker(system.Patience)}
-	opened, err := client.Open(t.Context(), c.addrs(), append(login, options...)...)
+	opened, err := client.Open(t.Context(), c.nodes.Clients(), append(login, options...)...)
 	require.NoError(t, err)
 	t.Cleanup(func() { opened.Close() })
 	return opened
@@ -127,7 +92,7 @@ func (c *cluster) open(t *testing.T, options ...client.Option) *client.Client {
 // cpu returns the CPU time of the running nodes.
 func (c *cluster) cpu() (total time.Duration) {
 	for _, n := range c.nodes {
-		total += n.cpu()
+		total += system.CPUTime(n.Process)
 	}
 	return total
 }

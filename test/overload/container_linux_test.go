@@ -6,7 +6,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -19,24 +18,20 @@ type limits struct {
 	memory int64 // bytes
 }
 
-// container is a server that runs within limits.
-type container struct{ *system.Server }
-
-// startContainer starts a broker or gateway within limits, and does not wait until it listens.
-func startContainer(t *testing.T, l limits, program string, args ...string) container {
-	cmd, started := system.ConfinedCommand(t, system.Limits{Cores: l.cores, Memory: l.memory}, program, args...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	c := container{system.StartServer(t, cmd)}
-	started(c.Process)
-	return c
+// runner starts brokers within the limits.
+func (l limits) runner(t *testing.T) system.Runner {
+	return func(program string, args ...string) *system.Server {
+		cmd, started := system.ConfinedCommand(t, system.Limits{Cores: l.cores, Memory: l.memory}, program, args...)
+		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		s := system.StartServer(t, cmd)
+		started(s.Process)
+		return s
+	}
 }
 
-// cpu returns the CPU time of the process, or 0 after its exit.
-func (c container) cpu() time.Duration { return system.CPUTime(c.Process) }
-
-// memory returns a field of /proc/PID/status in bytes, such as RssAnon or VmHWM.
-func (c container) memory(t *testing.T, field string) int64 {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.Cmd.Process.Pid))
+// memoryOf returns a field of /proc/PID/status in bytes, such as RssAnon or VmHWM.
+func memoryOf(t testing.TB, n *system.Node, field string) int64 {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
 	require.NoError(t, err, "the process has exited")
 	_, rest, _ := strings.Cut(string(text), field+":")
 	var kib int64

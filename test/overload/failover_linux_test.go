@@ -34,7 +34,7 @@ func TestFailoverOfAFairQueue(t *testing.T) {
 	_, err = q.Ensure(t.Context())
 	require.NoError(t, err)
 	publishTenants(t, admin)
-	c.awaitSync(t)
+	c.nodes.AwaitSync(t)
 
 	var jobs jobTimes
 	ctx, stop := context.WithCancel(t.Context())
@@ -44,7 +44,7 @@ func TestFailoverOfAFairQueue(t *testing.T) {
 	system.Await(t, "the first rounds", func() bool { return len(jobs.since(time.Time{})) >= 3*failoverTenants })
 
 	old := leaderOfJobs(t, admin)
-	i := slices.IndexFunc(c.nodes, func(n container) bool { return n.Client == old })
+	i := c.nodes.Index(old)
 	require.GreaterOrEqual(t, i, 0, "the queue has no leader")
 	survivors := *c
 	survivors.nodes = slices.Delete(slices.Clone(c.nodes), i, i+1)

@@ -87,7 +87,7 @@ func newIdleLoad(t *testing.T, partitions int) *idleLoad {
 	require.NoError(t, err)
 	_, err = q.Ensure(t.Context())
 	require.NoError(t, err)
-	l.awaitSync(t)
+	l.nodes.AwaitSync(t)
 	return l
 }
 
@@ -113,7 +113,7 @@ func (l *idleLoad) sum(name string) (total uint64) {
 
 func (l *idleLoad) checkMemory() {
 	for i, n := range l.nodes {
-		peak := n.memory(l.t, "VmHWM") - n.memory(l.t, "RssFile") // the kernel can reclaim the program's pages
+		peak := memoryOf(l.t, n, "VmHWM") - memoryOf(l.t, n, "RssFile") // the kernel can reclaim the program's pages
 		l.t.Logf("node %d: at most %d MiB; clients count %d of %d MiB", i+1, peak>>20,
 			l.stat(i, "client_memory_bytes")>>20, l.stat(i, "client_memory_limit_bytes")>>20)
 		assert.Less(l.t, peak, *idleMemory<<20)

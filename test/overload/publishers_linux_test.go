@@ -32,7 +32,7 @@ func TestPublishersBeyondCapacity(t *testing.T) {
 	admin := c.open(t)
 	_, err := admin.EnsureTopic(t.Context(), "events", client.TopicPartitions(3))
 	require.NoError(t, err)
-	c.awaitSync(t)
+	c.nodes.AwaitSync(t)
 	load := newPublishing(t, c)
 	usual := load.latency(t)
 

@@ -3,10 +3,8 @@ package overload
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -64,13 +62,8 @@ func workUntil(b *testing.B, q *client.Queue, workers int, last func(*client.Del
 }
 
 // reportPeakMemory reports the most resident memory that a node has had.
-func reportPeakMemory(b *testing.B, n *system.Server) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
-	require.NoError(b, err)
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	kibibytes, err := strconv.ParseFloat(strings.Fields(rest)[0], 64)
-	require.NoError(b, err)
-	b.ReportMetric(kibibytes/1024, "peak-MiB")
+func reportPeakMemory(b *testing.B, n *system.Node) {
+	b.ReportMetric(float64(memoryOf(b, n, "VmHWM"))/(1<<20), "peak-MiB")
 }
 
 // BenchmarkScaleLatest publishes each key twice before a worker comes. Exactly one job of each should run.
@@ -159,7 +152,7 @@ func BenchmarkScaleFairFailover(b *testing.B) {
 
 		status, err := adminwire.AskStatus(b.Context(), raw.Of(c), "jobs")
 		require.NoError(b, err)
-		leader := slices.IndexFunc(nodes, func(n *system.Server) bool { return n.Client == status.Partitions[0].Leader })
+		leader := system.Cluster(nodes).Index(status.Partitions[0].Leader)
 		require.GreaterOrEqual(b, leader, 0)
 		others := slices.Delete(slices.Clone(nodes), leader, leader+1)
 		q = ensureQueue(b, others.client(b, 0), "q", client.Fair())

@@ -29,7 +29,7 @@ func TestRollingRestartWaits(t *testing.T) {
 		_, err := admin.CreateSubscription(t.Context(), waits.Topic, protocol.SubscriptionSpec{Name: queue}, false)
 		require.NoError(t, err)
 	}
-	c.awaitSync(t)
+	c.nodes.AwaitSync(t)
 
 	load := waits.New(t, partitions)
 	load.Work("worker", c.open(t), 16, time.Millisecond)
@@ -51,9 +51,8 @@ func TestRollingRestartWaits(t *testing.T) {
 		note("stops", i)
 		c.nodes[i].Stop(t)
 		note("starts", i)
-		c.nodes[i] = c.start[i]()
-		c.nodes[i].Ready(t)
-		c.awaitSync(t)
+		c.nodes[i].Start(t)
+		c.nodes.AwaitSync(t)
 		note("is in sync", i)
 	}
 	time.Sleep(leadersReturn)

@@ -42,9 +42,9 @@ func attachWorkers(t *testing.T, atOnce int, program string, flags ...string) ti
 	require.NoError(t, err)
 	_, err = q.Ensure(t.Context())
 	require.NoError(t, err)
-	c.awaitSync(t)
+	c.nodes.AwaitSync(t)
 
-	cmd := exec.Command(program, append(flags, "-addr", c.addrs(), "-ca", c.caFile, "-password", c.passwordFile)...)
+	cmd := exec.Command(program, append(flags, "-addr", c.nodes.Clients(), "-ca", c.caFile, "-password", c.passwordFile)...)
 	input, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	workers := system.Start(t, cmd)
@@ -71,7 +71,7 @@ func attachWorkers(t *testing.T, atOnce int, program string, flags ...string) ti
 	t.Logf("%d workers in %.0f s, for %s of the nodes' CPU; every 5 s: %v", attached, time.Since(began).Seconds(), used, history)
 	t.Logf("slowest request of a connected client: %.1f s", slowest.Seconds())
 	for i, n := range c.nodes {
-		t.Logf("node %d: %s of CPU, at most %d MiB, lost another node %d times", i+1, n.cpu(), n.memory(t, "VmHWM")>>20, strings.Count(n.Stderr.String(), "node is down"))
+		t.Logf("node %d: %s of CPU, at most %d MiB, lost another node %d times", i+1, system.CPUTime(n.Process), memoryOf(t, n, "VmHWM")>>20, strings.Count(n.Stderr.String(), "node is down"))
 	}
 	require.NoError(t, input.Close())
 	workers.Wait(t)

@@ -70,7 +70,8 @@ type node struct {
 	tap      tap
 	log      *os.File
 	member   bool
-	leaving  bool            // it is being removed or is a copy, and may exit
+	leaving  bool // it is being removed or is a copy, and may exit
+	broker   system.Node
 	process  *system.Process // nil while it is meant to be down
 }
 
@@ -91,6 +92,7 @@ func newCluster(t *testing.T, members, spares int) *cluster {
 	c.log = slog.New(slog.NewTextHandler(c.create("clients.log"), nil))
 	run(t, "sh", "-ec", "ip link add $1 up address 02:00:00:00:00:01 type bridge; ip address add $2/24 dev $1", "sh", bridge, c.gateway)
 	t.Cleanup(func() { run(t, "ip", "link", "delete", bridge) })
+	secret := system.SecretFile(t, "the secret of the cluster on "+bridge)
 	for i := 1; i <= members+spares; i++ {
 		n := &node{c: c, name: fmt.Sprintf("c%dn%d", number, i), ip: fmt.Sprint(subnet, i), member: i <= members}
 		run(t, "sh", "-ec", `ip netns add $1; ip link add $1 up master $2 type veth peer name eth0 netns $1
@@ -99,11 +101,13 @@ func newCluster(t *testing.T, members, spares int) *cluster {
 		n.startTap()
 		n.disk, n.log = newDisk(t, n.name), c.create(n.name+".log")
 		n.clock = newClock(t, filepath.Join(n.disk.dir, "clock"))
-		require.NoError(t, os.WriteFile(n.secret(), []byte("the secret of the cluster on "+bridge), 0o600))
+		n.broker = system.Node{Program: *binary, Dir: n.data(), Run: n.runInside,
+			Listen: system.Ports{Client: n.addr(), HTTP: n.ip + ":7655", Peer: n.peer()},
+			Flags:  []string{"--listen.insecure", "on", "--cluster.secret_file", secret, "--log.format", "text"}}
 		t.Cleanup(n.close)
 		c.hosts = append(c.hosts, n)
 	}
-	run(t, *binary, "cluster", "init", "--data-dir", c.hosts[0].data())
+	c.hosts[0].broker.Offline(t, "cluster", "init")
 	for _, n := range c.members() {
 		n.start()
 		n.awaitOK("/readyz")
@@ -284,7 +288,6 @@ func (n *node) addr() string   { return n.ip + ":7654" }
 func (n *node) peer() string   { return fmt.Sprint(n.ip, ":", peerPort) }
 func (n *node) netns() string  { return "--net=/run/netns/" + n.name }
 func (n *node) data() string   { return n.disk.path("data") }
-func (n *node) secret() string { return filepath.Join(n.disk.dir, "secret") }
 
 // filter adds an nftables rule for the packets that arrive at the host.
 func (n *node) filter(rule string) {
@@ -296,13 +299,19 @@ func (n *node) start() {
 	for _, other := range n.c.others(n) {
 		seeds = append(seeds, other.peer())
 	}
-	cmd := exec.Command("nsenter", n.netns(), *binary, "server", "--data-dir", n.data(), "--listen", n.addr(), "--listen.insecure", "on",
-		"--http", n.ip+":7655", "--peer", n.peer(), "--cluster.secret_file", n.secret(), "--log.format", "text")
+	var join []string
 	if len(seeds) > 0 {
-		cmd.Args = append(cmd.Args, "--join", strings.Join(seeds, ","))
+		join = []string{"--join", strings.Join(seeds, ",")}
 	}
+	n.broker.Launch(n.c.t, join...)
+	n.process = n.broker.Process
+}
+
+// runInside starts a broker in the host's namespace, with its clock. Only close may end it, since its disk may be frozen.
+func (n *node) runInside(program string, args ...string) *system.Server {
+	cmd := exec.Command("nsenter", append([]string{n.netns(), program}, args...)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = []string{clockVariable + "=" + n.clock.file}, n.log, n.log
-	n.process = system.Launch(n.c.t, cmd)
+	return &system.Server{Process: system.Launch(n.c.t, cmd)}
 }
 
 func (n *node) kill() {

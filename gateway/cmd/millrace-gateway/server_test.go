@@ -143,18 +143,15 @@ func TestServerLimitsItsListenersToTheNodesConnections(t *testing.T) {
 func TestServersFormAClusterWithTLSAndSCRAM(t *testing.T) {
 	t.Parallel()
 	cert, key := certificate(t, "node")
-	passwordFile, dir := writeFile(t, password), t.TempDir()
-	millrace(t, "user", "add", "admin", "--role", "admin", "--new-password", passwordFile, "--data-dir", dir)
-	millrace(t, "user", "add", "reader", "--role", "consumer", "--new-password", passwordFile, "--data-dir", dir)
-	millrace(t, "cluster", "init", "--data-dir", dir)
-	start := func(dir string, args ...string) *system.Server {
-		secure := []string{"--peer", anyPort, "--auth", "on", "--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert,
-			"--cluster.tls_names", "127.0.0.1"} // the gateways inherit the nodes' certificate
-		return launchServer(t, dir, append(secure, args...)...).Ready(t)
-	}
-	a := start(dir, "--nodes-ca", cert)
-	b := start(t.TempDir(), "--join", a.Peer)
-	c := start(t.TempDir(), "--join", a.Peer)
+	passwordFile := writeFile(t, password)
+	withGateway := func(_ string, args ...string) *system.Server { return launch(t, system.Gateway(t), args...) }
+	// The gateways inherit the nodes' certificate.
+	nodes := system.NewCluster(t, system.ClusterOptions{Run: withGateway, Flags: []string{"--kafka", anyPort},
+		AdminPasswordFile: passwordFile, Cert: cert, Key: key, CA: cert})
+	nodes[0].Offline(t, "user", "add", "reader", "--role", "consumer", "--new-password", passwordFile)
+	nodes[0].Flags = append(nodes[0].Flags, "--nodes-ca", cert)
+	nodes.Start(t)
+	a, b, c := nodes[0].Server, nodes[1].Server, nodes[2].Server
 	asAdmin := func(node *system.Server, args ...string) (output string, ok bool) {
 		login := []string{"--addr", node.Client, "--tls-ca", cert, "--user", "admin", "--password-file", passwordFile}
 		text, err := exec.Command(system.Binary(t), append(args, login...)...).Output()

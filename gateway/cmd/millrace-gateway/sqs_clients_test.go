@@ -190,35 +190,14 @@ func callAPI(t *testing.T, addr, path, body string, answer any) {
 	require.NoError(t, json.Unmarshal([]byte(text), answer))
 }
 
-// startThreeNodes returns the nodes of a new cluster by their client addresses.
-func startThreeNodes(t *testing.T) map[string]*system.Server {
-	nodes, join := map[string]*system.Server{}, []string{}
-	for i := range 3 {
-		dir := filepath.Join(t.TempDir(), "data")
-		if i == 0 {
-			require.NoError(t, os.Mkdir(dir, 0o700))
-			millrace(t, "cluster", "init", "--data-dir", dir)
-		}
-		n := system.Serve(t, system.Binary(t), append([]string{"server", "--data-dir", dir, "--listen", anyPort, "--peer", anyPort, "--listen.api", anyPort, "--http", "off"}, join...)...)
-		nodes[n.Client] = n
-		if i == 0 {
-			join = []string{"--join", n.Peer}
-		}
-	}
-	return nodes
-}
-
 func TestCeleryLosesNoTaskWhenALeaderAndAWorkerAreKilled(t *testing.T) {
 	tasks := *celeryTasks
 	if tasks == 0 {
 		t.Skip("runs in make celery-proof")
 	}
-	nodes, api := startThreeNodes(t), ""
-	var addrs []string
-	for addr, n := range nodes {
-		addrs, api = append(addrs, addr), n.API
-	}
-	g := startSQS(t, "--addr", strings.Join(addrs, ","))
+	nodes := system.StartCluster(t, system.ClusterOptions{API: true})
+	api := nodes[0].API
+	g := startSQS(t, "--addr", nodes.Clients())
 	g.createCeleryQueues(t, "15", "4")
 
 	c := newCelery(t, g)
@@ -229,13 +208,9 @@ func TestCeleryLosesNoTaskWhenALeaderAndAWorkerAreKilled(t *testing.T) {
 		Status struct{ Partitions []struct{ Leader string } }
 	}
 	callAPI(t, api, "/v1/cluster?topic=celery", "", &cluster)
-	leader := cluster.Status.Partitions[0].Leader
+	leader := nodes.Index(cluster.Status.Partitions[0].Leader)
 	nodes[leader].Kill()
-	for addr, n := range nodes {
-		if addr != leader {
-			api = n.API
-		}
-	}
+	api = nodes[(leader+1)%len(nodes)].API
 	c.await(tasks / 2)
 	killWorker()
 	c.await(tasks - 1)

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -20,9 +19,6 @@ import (
 
 const anyPort = "127.0.0.1:0"
 
-// process is a running broker or gateway, with the addresses of its port file.
-type process struct{ *system.Server }
-
 // command has no environment, which would change the defaults of flags.
 func command(binary string, args ...string) *exec.Cmd {
 	cmd := exec.Command(binary, args...)
@@ -30,8 +26,9 @@ func command(binary string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func start(t *testing.T, binary string, args ...string) *process {
-	return &process{system.Serve(t, binary, slices.Concat(args, []string{"--http", anyPort})...)}
+// start runs a broker or a gateway.
+func start(t *testing.T, binary string, args ...string) *system.Server {
+	return system.Serve(t, binary, slices.Concat(args, []string{"--http", anyPort})...)
 }
 
 // output runs a command that must succeed.
@@ -59,15 +56,4 @@ func fetch(t *testing.T, method, hostAndPath string, header http.Header, content
 	body, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
 	return response, string(body)
-}
-
-// await waits until a monitoring route answers 200.
-func (p *process) await(t *testing.T, route string) {
-	for deadline := time.Now().Add(system.Patience); ; time.Sleep(20 * time.Millisecond) {
-		response, body := fetch(t, http.MethodGet, p.HTTP+route, nil, "")
-		if response.StatusCode == http.StatusOK {
-			return
-		}
-		require.True(t, time.Now().Before(deadline), "%s: %s", route, body)
-	}
 }

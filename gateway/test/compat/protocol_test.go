@@ -20,7 +20,7 @@ import (
 // gateway. The client must have chosen a protocol that the released gateway beside it can continue.
 func failOverToRelease(t *testing.T, old, current programs, broker string) {
 	addrs := system.FreeAddrs(t, "127.0.0.1", 2)
-	serve := func(binary, addr string) *process {
+	serve := func(binary, addr string) *system.Server {
 		return start(t, binary, "--addr", broker, "--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(addrs, ","))
 	}
 	serve(old.gateway, addrs[0])

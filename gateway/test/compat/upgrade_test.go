@@ -6,9 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 	"unicode/utf8"
@@ -79,11 +77,11 @@ func upgrade(t *testing.T, old, current programs, size int) {
 		}
 	}
 	takeTurns(0)
-	replace := func(n *node, binary string, flags ...string) {
-		n.Signal(t, syscall.SIGTERM)
-		require.Zero(t, n.Wait(t))
-		n.start(t, binary, n.Client, n.Peer, flags...)
-		awaitSynced(t, nodes)
+	replace := func(n *system.Node, binary string, flags ...string) {
+		n.Stop(t)
+		n.Program = binary
+		n.Start(t, flags...)
+		nodes.AwaitSync(t)
 	}
 	for _, n := range nodes {
 		replace(n, current.broker, "--upgrade.hold", newest.Version)
@@ -151,55 +149,14 @@ func shareOwnAssignor(t *testing.T, released, todays clients) {
 	}
 }
 
-// node is a broker that can be restarted.
-type node struct {
-	*process
-	flags []string
-}
-
-// start runs the node, as a standalone broker if peer is empty.
-func (n *node) start(t *testing.T, binary, listen, peer string, flags ...string) {
-	args := slices.Concat([]string{"server", "--auth", "on", "--listen", listen}, n.flags, flags)
-	if peer != "" {
-		args = append(args, "--peer", peer)
-	}
-	n.process = start(t, binary, args...)
-}
-
-// subnets counts the calls of startBrokers.
-var subnets atomic.Uint32
-
-// startBrokers runs a standalone broker, or a cluster. Each has its own loopback address, so that no other test takes
-// its ports while it restarts.
-func startBrokers(t *testing.T, binary string, size int) (nodes []*node) {
+// startBrokers runs a standalone broker, or a cluster.
+func startBrokers(t *testing.T, binary string, size int) system.Cluster {
 	secret := writeFile(t, password)
-	subnet := 1 + subnets.Add(1)%255
-	for i := range size {
-		dir, listen, peer := t.TempDir(), fmt.Sprintf("127.0.%d.%d:0", subnet, 1+i), ""
-		n := &node{flags: []string{"--data-dir", dir}}
-		if i == 0 {
-			output(t, binary, "user", "add", "admin", "--role", "admin", "--new-password", secret, "--data-dir", dir)
-		}
-		if size > 1 {
-			peer = listen
-			n.flags = append(n.flags, "--cluster.secret_file", secret)
-			if i == 0 {
-				output(t, binary, "cluster", "init", "--data-dir", dir)
-			} else {
-				n.flags = append(n.flags, "--join", nodes[0].Peer)
-			}
-		}
-		n.start(t, binary, listen, peer)
-		nodes = append(nodes, n)
+	o := system.ClusterOptions{Nodes: size, Program: binary, AdminPasswordFile: secret}
+	if size > 1 {
+		o.Flags = []string{"--cluster.secret_file", secret}
 	}
-	awaitSynced(t, nodes)
-	return nodes
-}
-
-func awaitSynced(t *testing.T, nodes []*node) {
-	for _, n := range nodes {
-		n.await(t, "/syncz")
-	}
+	return system.StartCluster(t, o)
 }
 
 // clients use one gateway, and stay connected during the upgrade.
@@ -211,13 +168,9 @@ type clients struct {
 }
 
 // connect starts a gateway in front of the nodes.
-func connect(t *testing.T, binary string, nodes []*node) clients {
-	var addrs []string
-	for _, n := range nodes {
-		addrs = append(addrs, n.Client)
-	}
+func connect(t *testing.T, binary string, nodes system.Cluster) clients {
 	keys := writeFile(t, "KEY "+password+" admin:"+password)
-	p := start(t, binary, "--addr", strings.Join(addrs, ","), "--kafka", anyPort, "--sqs", anyPort, "--sqs-keys", keys)
+	p := start(t, binary, "--addr", nodes.Clients(), "--kafka", anyPort, "--sqs", anyPort, "--sqs-keys", keys)
 	c := clients{t: t, addr: p.Kafka}
 	c.sqs = sqs.New(sqs.Options{BaseEndpoint: new("http://" + p.SQS), Region: "us-east-1", HTTPClient: web,
 		Credentials: credentials.NewStaticCredentialsProvider("KEY", password, "")})

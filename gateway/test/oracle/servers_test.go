@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -120,21 +119,11 @@ func startCluster(t *testing.T) *cluster {
 	cert, key := certificate(t)
 	password := writeFile(t, adminPassword)
 	c := &cluster{ca: cert}
-	var clients []string
-	for i := range 3 {
-		dir := t.TempDir()
-		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", anyPort, "--peer", anyPort, "--http", "off", "--api", anyPort,
-			"--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert, "--cluster.tls_names", "127.0.0.1"}
-		if i == 0 {
-			succeed(t, exec.Command(broker, "user", "add", "admin", "--role", "admin", "--new-password", password, "--data-dir", dir))
-			succeed(t, exec.Command(broker, "cluster", "init", "--data-dir", dir))
-		} else {
-			args = append(args, "--join", c.nodes[0].Peer)
-		}
-		c.nodes = append(c.nodes, system.Serve(t, broker, args...))
-		clients = append(clients, c.nodes[i].Client)
+	started := system.StartCluster(t, system.ClusterOptions{Program: broker, API: true, AdminPasswordFile: password, Cert: cert, Key: key, CA: cert})
+	for _, n := range started {
+		c.nodes = append(c.nodes, n.Server)
 	}
-	nodes := strings.Join(clients, ",")
+	nodes := started.Clients()
 	c.adminEnv = []string{"MILLRACE_ADDR=" + nodes, "MILLRACE_TLS_CA=" + cert, "MILLRACE_USER=admin", "MILLRACE_PASSWORD_FILE=" + password}
 
 	gateways := system.FreeAddrs(t, loopback, 2)

@@ -6,14 +6,12 @@ import (
 	"encoding/json"
 	"os/exec"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
-	"github.com/millrace-mq/millrace/test/testenv/freeport"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 	"github.com/millrace-mq/millrace/test/testenv/tlstest"
 )
@@ -26,31 +24,17 @@ type secureCluster struct {
 	authority    *tlstest.Issued
 	caFile       string
 	passwordFile string
-	addrs        []string
-	args         [][]string
-	nodes        []*system.Server
+	nodes        system.Cluster
 }
 
 // startSecureCluster gives the user relay only the rights that it needs for a topic.
 func startSecureCluster(t *testing.T, topic string) *secureCluster {
 	c := &secureCluster{t: t, authority: tlstest.NewAuthority(t, "cluster"), passwordFile: writeFile(t, password)}
 	c.caFile = c.authority.File()
-	for i := range 3 {
-		dir := t.TempDir()
-		c.addrs = append(c.addrs, freeport.Reserve(t))
-		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", c.addrs[i], "--peer", freeport.Reserve(t), "--http", "off", "--api", "off",
-			"--tls.cert", c.caFile, "--tls.key", c.caFile, "--cluster.tls_ca", c.caFile, "--cluster.tls_names", "127.0.0.1"}
-		if i == 0 {
-			output(t, c.millrace("user", "add", "admin", "--role", "admin", "--new-password", c.passwordFile, "--data-dir", dir))
-			output(t, c.millrace("user", "add", "relay", "--new-password", c.passwordFile, "--data-dir", dir))
-			output(t, c.millrace("acl", "add", "relay", "write,describe", "topic:"+topic, "--data-dir", dir))
-			output(t, c.millrace("cluster", "init", "--data-dir", dir))
-		} else {
-			args = append(args, "--join", c.nodes[0].Peer)
-		}
-		c.args = append(c.args, args)
-		c.nodes = append(c.nodes, system.Serve(t, system.Binary(t), args...))
-	}
+	c.nodes = system.NewCluster(t, system.ClusterOptions{AdminPasswordFile: c.passwordFile, Cert: c.caFile, Key: c.caFile, CA: c.caFile})
+	c.nodes[0].Offline(t, "user", "add", "relay", "--new-password", c.passwordFile)
+	c.nodes[0].Offline(t, "acl", "add", "relay", "write,describe", "topic:"+topic)
+	c.nodes.Start(t)
 	c.awaitReplicas()
 	return c
 }
@@ -61,11 +45,11 @@ func (c *secureCluster) millrace(args ...string) *system.Process {
 
 // loginFlags connect a command as a user.
 func (c *secureCluster) loginFlags(user string) []string {
-	return []string{"--addr", strings.Join(c.addrs, ","), "--tls-ca", c.caFile, "--user", user, "--password-file", c.passwordFile}
+	return []string{"--addr", c.nodes.Clients(), "--tls-ca", c.caFile, "--user", user, "--password-file", c.passwordFile}
 }
 
 func (c *secureCluster) client() *client.Client {
-	cl, err := client.Open(c.t.Context(), strings.Join(c.addrs, ","), client.TLS(c.authority.Trusting(c.authority)), client.User("admin", password))
+	cl, err := client.Open(c.t.Context(), c.nodes.Clients(), client.TLS(c.authority.Trusting(c.authority)), client.User("admin", password))
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { require.NoError(c.t, cl.Close()) })
 	return cl
@@ -84,7 +68,7 @@ func (c *secureCluster) awaitReplicas(topics ...string) (status adminwire.Status
 
 // killLeader kills the node that leads a topic's first partition.
 func (c *secureCluster) killLeader(topic string) (restart func()) {
-	i := slices.Index(c.addrs, c.awaitReplicas(topic).Partitions[0].Leader)
-	c.nodes[i].Kill()
-	return func() { c.nodes[i] = system.Serve(c.t, system.Binary(c.t), c.args[i]...) }
+	leader := c.nodes[c.nodes.Index(c.awaitReplicas(topic).Partitions[0].Leader)]
+	leader.Kill()
+	return func() { leader.Start(c.t) }
 }

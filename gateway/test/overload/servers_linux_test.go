@@ -5,7 +5,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -44,8 +43,8 @@ func (s *servers) program(name string) string {
 	return system.Gateway(s.t)
 }
 
-func (s *servers) start(name string, args ...string) *system.Server {
-	cmd, started := system.ConfinedCommand(s.t, system.Limits{Memory: s.memory}, s.program(name), args...)
+func (s *servers) start(program string, args ...string) *system.Server {
+	cmd, started := system.ConfinedCommand(s.t, system.Limits{Memory: s.memory}, program, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	server := system.StartServer(s.t, cmd)
 	started(server.Process)
@@ -53,44 +52,30 @@ func (s *servers) start(name string, args ...string) *system.Server {
 	return server
 }
 
-func (s *servers) startNode(name, dir string, flags ...string) *system.Server {
-	args := []string{"server", "--data-dir", dir, "--listen", system.FreeAddrs(s.t, "127.0.0.1", 1)[0], "--http", anyPort, "--api", anyPort}
-	return s.start(name, append(args, flags...)...)
+// startNodes starts brokers that have the HTTP API.
+func (s *servers) startNodes(program string, o system.ClusterOptions) {
+	o.Program, o.Run, o.API = s.program(program), s.start, true
+	nodes := system.StartCluster(s.t, o)
+	s.node = nodes[len(nodes)-1].Server
 }
 
 // startBroker starts a standalone broker with authentication.
 func (s *servers) startBroker() {
-	dir := s.t.TempDir()
-	s.passwordFile = filepath.Join(s.t.TempDir(), "password")
-	require.NoError(s.t, os.WriteFile(s.passwordFile, []byte(adminPassword), 0o600))
-	out, err := exec.Command(s.program("millrace"), "user", "add", adminUser, "--role", "admin", "--new-password", s.passwordFile, "--data-dir", dir).CombinedOutput()
-	require.NoError(s.t, err, "%s", out)
-	s.node = s.startNode("millrace", dir, "--auth", "on").Ready(s.t)
+	s.passwordFile = system.SecretFile(s.t, adminPassword)
+	s.startNodes("millrace", system.ClusterOptions{Nodes: 1, AdminPasswordFile: s.passwordFile})
 }
 
 func (s *servers) startGateway() {
-	s.node = s.startNode("millrace", s.t.TempDir()).Ready(s.t)
-	s.gateway = s.start("millrace-gateway", "--addr", s.node.Client, "--kafka", anyPort, "--sqs", anyPort, "--http", anyPort).Ready(s.t)
+	s.startNodes("millrace", system.ClusterOptions{Nodes: 1})
+	s.gateway = s.start(s.program("millrace-gateway"), "--addr", s.node.Client, "--kafka", anyPort, "--sqs", anyPort, "--http", anyPort).Ready(s.t)
 }
 
 func (s *servers) startOneProcess() {
-	s.node = s.startNode("millrace-gateway", s.t.TempDir(), "--kafka", anyPort, "--sqs", anyPort).Ready(s.t)
+	s.startNodes("millrace-gateway", system.ClusterOptions{Nodes: 1, Flags: []string{"--kafka", anyPort, "--sqs", anyPort}})
 	s.gateway = s.node
 }
 
-func (s *servers) startCluster() {
-	peers := system.FreeAddrs(s.t, "127.0.0.1", 3)
-	for _, peer := range peers {
-		s.node = s.startNode("millrace", s.t.TempDir(), "--peer", peer, "--join", strings.Join(peers, ","), "--cluster.bootstrap", "on")
-	}
-	for _, n := range s.all {
-		n.Ready(s.t)
-		system.Await(s.t, "a node to be in sync", func() bool {
-			status, _ := s.get(n, "/syncz")
-			return status == http.StatusOK
-		})
-	}
-}
+func (s *servers) startCluster() { s.startNodes("millrace", system.ClusterOptions{Nodes: 3}) }
 
 // get requests a page of a server's status listener.
 func (s *servers) get(server *system.Server, path string) (status int, body string) {

@@ -3,10 +3,6 @@ package kafkatest
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -17,20 +13,18 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/raw"
 	"github.com/millrace-mq/millrace/protocol/adminwire"
+	"github.com/millrace-mq/millrace/test/testenv/freeport"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
 // program is a node or a gateway, which keeps its address when it starts again.
 type program struct {
-	t          *testing.T
 	name, addr string
-	command    []string
+	serve      func() *system.Server
 	process    *system.Process
 }
 
-func (p *program) start() {
-	p.process = system.Serve(p.t, p.command[0], p.command[1:]...).Process
-}
+func (p *program) start() { p.process = p.serve().Process }
 
 // cluster is three nodes and two gateways with the default configuration.
 type cluster struct {
@@ -40,28 +34,27 @@ type cluster struct {
 }
 
 func startCluster(t *testing.T) *cluster {
-	// The processes have a loopback address of their own, so that no other program takes a port while its owner is down.
-	host := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
-	addrs := system.FreeAddrs(t, host, 8)
-	clients, peers, kafka := addrs[:3], addrs[3:6], addrs[6:]
-	c, dir, binary := &cluster{t: t}, t.TempDir(), system.Binary(t)
-	secret := filepath.Join(dir, "secret")
-	require.NoError(t, os.WriteFile(secret, []byte("the secret of the cluster at "+host), 0o600))
-	out, err := exec.Command(binary, "cluster", "init", "--data-dir", filepath.Join(dir, "0")).CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	for i, addr := range clients {
-		c.nodes = append(c.nodes, &program{t: t, name: fmt.Sprint("node ", i), addr: addr, command: []string{binary, "server",
-			"--data-dir", filepath.Join(dir, fmt.Sprint(i)), "--listen", addr, "--http", "off", "--peer", peers[i], "--cluster.secret_file", secret,
-			"--join", strings.Join(slices.Delete(slices.Clone(peers), i, i+1), ",")}})
-		c.nodes[i].start()
+	c := &cluster{t: t}
+	nodes := system.StartCluster(t, system.ClusterOptions{Flags: []string{"--cluster.secret_file", system.SecretFile(t, "the secret of the cluster")}})
+	for i, n := range nodes {
+		serve := func() *system.Server {
+			n.Start(t)
+			return n.Server
+		}
+		c.nodes = append(c.nodes, &program{name: fmt.Sprint("node ", i), addr: n.Client, serve: serve, process: n.Process})
 	}
-	c.admin, err = client.Open(t.Context(), strings.Join(clients, ","))
+	var err error
+	c.admin, err = client.Open(t.Context(), nodes.Clients())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.admin.Close() }) // it has published nothing
 	c.settle()
+	kafka := []string{freeport.Reserve(t), freeport.Reserve(t)}
 	for i, addr := range kafka {
-		c.gateways = append(c.gateways, &program{t: t, name: fmt.Sprint("gateway ", i), addr: addr, command: []string{system.Gateway(t),
-			"--addr", strings.Join(slices.Concat(clients[i:], clients[:i]), ","), "--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(kafka, ",")}})
+		serve := func() *system.Server {
+			return system.Serve(t, system.Gateway(t), "--addr", slices.Concat(nodes[i:], nodes[:i]).Clients(),
+				"--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(kafka, ","))
+		}
+		c.gateways = append(c.gateways, &program{name: fmt.Sprint("gateway ", i), addr: addr, serve: serve})
 		c.gateways[i].start()
 	}
 	return c

@@ -2,12 +2,9 @@ package behavior
 
 import (
 	"cmp"
-	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,12 +19,8 @@ import (
 // processes is a standalone broker or a cluster of the real binary.
 type processes struct {
 	*scene
-	binary  string
-	servers []*system.Server
-	args    [][]string
+	servers system.Cluster
 }
-
-var hosts atomic.Int32
 
 func output(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
@@ -39,27 +32,17 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 // newRealScene is newScene with processes. The driver reaches their HTTP API.
 func newRealScene(t *testing.T, in Interface, l layout, binary string) *scene {
 	s := &scene{T: t, layout: l, in: in, realTime: true}
-	p := &processes{scene: s, binary: binary}
-	// On a host of their own, nothing takes the ports of a node that is down.
-	host := hosts.Add(1)
-	addrs := system.FreeAddrs(t, fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%250, host/250, 1+host%250), 3*l.nodes)
-	apis, clients, peers := addrs[:l.nodes], addrs[l.nodes:], addrs[2*l.nodes:]
-	for i := range l.nodes {
-		dir := t.TempDir()
-		args := []string{"server", "--data-dir", dir, "--listen", clients[i], "--api", apis[i], "--http", "off", "--drain.timeout", "1s"}
-		if l.nodes > 1 {
-			args = append(args, "--peer", peers[i], "--cluster.balance", "off", "--cluster.election_timeout", "2s")
-			if i == 0 {
-				output(t, exec.Command(binary, "cluster", "init", "--data-dir", dir))
-			} else {
-				args = append(args, "--join", peers[0])
-			}
-		}
-		p.args, p.servers = append(p.args, args), append(p.servers, system.Serve(t, binary, args...))
+	o := system.ClusterOptions{Nodes: l.nodes, Program: binary, API: true, Flags: []string{"--drain.timeout", "1s"}}
+	if l.nodes > 1 {
+		o.Flags = append(o.Flags, "--cluster.balance", "off", "--cluster.election_timeout", "2s")
 	}
+	p := &processes{scene: s, servers: system.StartCluster(t, o)}
 	s.brokers = p
 	s.connect()
-	s.at.Addrs = apis
+	s.at.Addrs = nil
+	for _, n := range p.servers {
+		s.at.Addrs = append(s.at.Addrs, n.API)
+	}
 	return s
 }
 
@@ -72,7 +55,7 @@ func (p *processes) endpoint() Endpoint {
 }
 
 // running returns the server with this client address, or nil if it is down.
-func (p *processes) running(addr string) *system.Server {
+func (p *processes) running(addr string) *system.Node {
 	for _, n := range p.servers {
 		if n.Client == addr && !n.Exited() {
 			return n
@@ -82,7 +65,7 @@ func (p *processes) running(addr string) *system.Server {
 }
 
 // leaders waits until the topic's replicas on all running nodes are current, and returns each partition's leader.
-func (p *processes) leaders(topic string) (leaders []*system.Server) {
+func (p *processes) leaders(topic string) (leaders []*system.Node) {
 	if p.nodes == 1 {
 		return slices.Repeat(p.servers, p.partitions)
 	}
@@ -120,9 +103,9 @@ func (p *processes) spread(int) {
 }
 
 func (p *processes) restart() {
-	for i, n := range p.servers {
+	for _, n := range p.servers {
 		if n.Exited() {
-			p.servers[i] = system.Serve(p.T, p.binary, p.args[i]...)
+			n.Start(p.T)
 		}
 	}
 }
