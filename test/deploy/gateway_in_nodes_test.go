@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"net"
 	"os/exec"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/test/faultnet"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -130,27 +130,8 @@ func TestNetworkPolicyOpensTheGatewaysInTheNodesOnlyToTheirUsers(t *testing.T) {
 func publishPort(t *testing.T, port string, to *container, target int) {
 	l, err := net.Listen("tcp", "127.0.0.1:"+port)
 	require.NoError(t, err)
-	t.Cleanup(func() { l.Close() })
-	addr := fmt.Sprint(to.addr, ":", target)
-	relay := func(dst, src net.Conn) {
-		_, _ = io.Copy(dst, src) // the client reports a failure
-		dst.Close()
-	}
-	go func() {
-		for {
-			outside, err := l.Accept()
-			if err != nil {
-				return
-			}
-			inside, err := net.Dial("tcp", addr)
-			if err != nil {
-				outside.Close()
-				continue
-			}
-			go relay(inside, outside)
-			go relay(outside, inside)
-		}
-	}()
+	proxy := faultnet.Serve(l, func() (net.Conn, error) { return net.Dial("tcp", fmt.Sprint(to.addr, ":", target)) }, 0, nil)
+	t.Cleanup(func() { require.NoError(t, proxy.Close()) })
 }
 
 func TestComposeRunsAGatewayInEachNode(t *testing.T) {

@@ -75,17 +75,17 @@ func Start(target string, seed uint64, plan Plan) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := newProxy(l, func() (net.Conn, error) { return net.Dial("tcp", target) }, seed, plan)
-	p.joined.Go(p.accept)
-	return p, nil
+	return Serve(l, func() (net.Conn, error) { return net.Dial("tcp", target) }, seed, plan), nil
 }
 
-// newProxy returns a proxy on any transport whose connections implement socket.
-func newProxy(l net.Listener, dial func() (net.Conn, error), seed uint64, plan Plan) *Proxy {
+// Serve is Start for any listener and target. Their connections must have CloseWrite, as those of TCP and memnet do.
+func Serve(l net.Listener, dial func() (net.Conn, error), seed uint64, plan Plan) *Proxy {
 	if plan == nil {
 		plan = Always(Faults{})
 	}
-	return &Proxy{dial: dial, listener: l, rnd: rand.New(rand.NewPCG(seed, 0)), plan: plan, pairs: make(map[*pair]struct{})}
+	p := &Proxy{dial: dial, listener: l, rnd: rand.New(rand.NewPCG(seed, 0)), plan: plan, pairs: make(map[*pair]struct{})}
+	p.joined.Go(p.accept)
+	return p
 }
 
 // Addr is where clients connect.

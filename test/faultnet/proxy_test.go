@@ -37,7 +37,7 @@ type transport struct {
 }
 
 var (
-	inMemory = transport{listen: memnet.Listen, connect: memnet.Dial, start: faultnet.StartOnMemnet}
+	inMemory = transport{listen: memnet.Listen, connect: memnet.Dial, start: startInMemory}
 	tcp      = transport{
 		listen:  func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		connect: new(net.Dialer).DialContext,
@@ -254,4 +254,13 @@ func TestTheSeedDecides(t *testing.T) {
 		}
 		require.Equal(t, run(), run())
 	})
+}
+
+// startInMemory is faultnet.Start on the in-memory network.
+func startInMemory(target string, seed uint64, plan faultnet.Plan) (*faultnet.Proxy, error) {
+	l, err := memnet.Listen("127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	return faultnet.Serve(l, func() (net.Conn, error) { return memnet.Dial(context.Background(), "tcp", target) }, seed, plan), nil
 }

@@ -4,12 +4,9 @@ package oracle
 
 import (
 	"context"
-	"io"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/millrace-mq/millrace/test/faultnet"
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
@@ -71,10 +69,18 @@ func TestOverloadOfProducersThatLogIn(t *testing.T) {
 
 func TestOverloadOfAGatewayThatCannotServe(t *testing.T) {
 	c := startMeasuredCluster(t)
-	var lost atomic.Bool
+	var proxies []*faultnet.Proxy
 	var relays []string
 	for _, node := range c.nodes {
-		relays = append(relays, startRelay(t, node.Client, &lost))
+		p, err := faultnet.Start(node.Client, 0, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, p.Close()) })
+		proxies, relays = append(proxies, p), append(relays, p.Addr())
+	}
+	setLinks := func(s faultnet.Stream) {
+		for _, p := range proxies {
+			p.Set(faultnet.Faults{Up: s, Down: s})
+		}
 	}
 	victim := c.gateways[1]
 	victim.Kill()
@@ -94,14 +100,14 @@ func TestOverloadOfAGatewayThatCannotServe(t *testing.T) {
 	running := login.client(t)
 	writeEachPartition(t, running)
 
-	lost.Store(true)
+	setLinks(faultnet.Stream{End: faultnet.Hole})
 	began := time.Now()
 	writeEachPartition(t, running)
 	writeEachPartition(t, login.client(t))
 	t.Logf("a running and a new producer have written all %d partitions after %.1f s", measuredPartitions, time.Since(began).Seconds())
 	require.False(t, isReady(t, victim))
 
-	lost.Store(false)
+	setLinks(faultnet.Stream{})
 	awaitBothGateways()
 }
 
@@ -110,43 +116,4 @@ func isReady(t *testing.T, gateway *system.Server) bool {
 	require.NoError(t, err)
 	defer response.Body.Close()
 	return response.StatusCode == http.StatusOK
-}
-
-// startRelay returns an address that leads to target. While lost is set, it discards the bytes of both directions.
-func startRelay(t *testing.T, target string, lost *atomic.Bool) string {
-	listener, err := net.Listen("tcp", anyPort)
-	require.NoError(t, err)
-	t.Cleanup(func() { listener.Close() })
-	relay := func(to, from net.Conn) {
-		defer to.Close()
-		_, _ = io.Copy(lossyWriter{to, lost}, from) // it ends with either connection
-	}
-	go func() {
-		for {
-			in, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			out, err := net.Dial("tcp", target)
-			if err != nil {
-				in.Close()
-				continue
-			}
-			go relay(in, out)
-			go relay(out, in)
-		}
-	}()
-	return listener.Addr().String()
-}
-
-type lossyWriter struct {
-	to   io.Writer
-	lost *atomic.Bool
-}
-
-func (w lossyWriter) Write(p []byte) (int, error) {
-	if w.lost.Load() {
-		return len(p), nil
-	}
-	return w.to.Write(p)
 }

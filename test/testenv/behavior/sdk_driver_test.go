@@ -8,13 +8,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/test/faultnet"
 )
 
 // sdkDriver is the address of a program that calls the Python or TypeScript client.
@@ -133,27 +134,6 @@ func (d sdkDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receip
 	return r, err
 }
 
-// relay passes connections on through e.Dial, which is how a case kills a worker.
-func relay(l net.Listener, e Endpoint, addr string) {
-	pipe := func(to, from net.Conn) {
-		defer to.Close()
-		_, _ = io.Copy(to, from)
-	}
-	for {
-		near, err := l.Accept()
-		if err != nil {
-			return
-		}
-		far, err := e.Dial(context.Background(), "tcp", addr)
-		if err != nil {
-			near.Close()
-			continue
-		}
-		go pipe(near, far)
-		go pipe(far, near)
-	}
-}
-
 func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 	relays := Endpoint{Addrs: slices.Clone(e.Addrs)}
 	for i, addr := range e.Addrs {
@@ -161,8 +141,9 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		if err != nil {
 			return err
 		}
-		defer l.Close()
-		go relay(l, e, addr)
+		// The connections pass through e.Dial, which is how a case kills a worker.
+		proxy := faultnet.Serve(l, func() (net.Conn, error) { return e.Dial(context.Background(), "tcp", addr) }, 0, nil)
+		defer proxy.Close()
 		relays.Addrs[i] = l.Addr().String()
 	}
 	args := fields{"queue": w.Queue, "concurrency": w.Slots, "drain_timeout": w.Drain.Seconds(), "extend_for": 600, "timeout": w.Timeout.Seconds()}
