@@ -61,7 +61,6 @@ type server struct {
 	Client string `json:"client"`
 	HTTP   string `json:"http"`
 	API    string `json:"api"`
-	Peer   string `json:"peer"`
 
 	cmd *exec.Cmd
 	log bytes.Buffer
