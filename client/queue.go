@@ -84,8 +84,9 @@ func (c *Client) autoCreate(ctx context.Context, topic string) error {
 // A delivery may be settled later from any goroutine, until the loop ends. At most Prefetch deliveries, 16 by default,
 // are unsettled at a time. Lost connections and transient errors are retried.
 //
-// The loop may continue after a *CorruptError, whose messages were nacked. Other errors end the iterator; see
-// docs/applications/go.md.
+// The loop may continue after a *CorruptError, whose messages were nacked. Other errors end the iterator: the
+// context's error, ErrClosed, UNKNOWN_TOPIC, UNKNOWN_PARTITION, UNKNOWN_SUBSCRIPTION if the queue was removed or is
+// missing with NoCreate, and EXISTS if it has other settings.
 func (q *Queue) Deliveries(ctx context.Context) iter.Seq2[*Delivery, error] {
 	return func(yield func(*Delivery, error) bool) {
 		for d, err := range queue.Deliveries(ctx, q.c.peer, &q.cfg) {

@@ -65,7 +65,7 @@ type Handler func(ctx context.Context, d *Delivery) error
 // to finish.
 //
 // Work returns nil if everything was settled, an *UnfinishedError if not, ErrHandlersHung, or an error of Deliveries if
-// it stops before ctx ends. See docs/applications/go.md for prefetching, limits and hung handlers.
+// it stops before ctx ends. See docs/applications/queues.md for prefetching, limits and hung handlers.
 func (q *Queue) Work(ctx context.Context, n int, handler Handler) error {
 	if err := positive("workers", n); err != nil {
 		return err

@@ -46,8 +46,8 @@ const (
 	rareFlush, rareFlushBytes      = 2 * time.Millisecond, 96 << 10
 
 	// folioSize is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
-	// touches it. Many small folios are expensive to manage, and large ones make each later write expensive
-	// (docs/contributing/design.md#logs).
+	// touches it. Many small folios are expensive to manage, and large ones make each later write
+	// expensive.
 	folioSize = 128 << 10
 )
 

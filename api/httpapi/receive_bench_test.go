@@ -17,6 +17,7 @@ import (
 )
 
 // BenchmarkReceiveAndAck measures one job of a single worker that has a backlog, with the broker and the HTTP client.
+// A job should take about as many allocations with 256 partitions as with one.
 func BenchmarkReceiveAndAck(b *testing.B) {
 	for _, partitions := range []int{1, 12, 256} {
 		b.Run(fmt.Sprint("partitions=", partitions), func(b *testing.B) {

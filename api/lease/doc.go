@@ -23,6 +23,12 @@
 //
 // After an error that may pass, such as a change of leader, Receive starts again at step 2.
 //
+// # Reasons
+//
+// Each receive has its own subscriptions, because rights and the worker's name belong to a subscription, and idle ones
+// would count as workers. A settle request does not wait for the next job: the worker would learn late whether its acks
+// were stored, and would repeat them after more failures.
+//
 // # Terms
 //
 //   - A status is a protocol.PoolStatus: how many messages a partition has ready in each lane.

@@ -39,6 +39,9 @@ func liveTotals(rate int) row {
 		workload: workload{load: totalling, nodes: 1, partitions: 12, clients: 1, size: 100, batch: 1, rate: rate}}
 }
 
+// groupLatencyRows need Debian's postgresql:
+//
+//	pg_virtualenv -o fsync=on make benchmarks ROWS=groups-live FLAGS='-scale 0.5'
 func groupLatencyRows() []row {
 	return []row{liveTotals(10_000).aimP99(goClient, 1), liveTotals(1000).aimP99(goClient, 1)}
 }

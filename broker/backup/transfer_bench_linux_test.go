@@ -21,7 +21,11 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
-// These benchmarks measure "Backup transfers" in docs/operations/benchmarks.md. Run them with -benchtime 1x.
+// These benchmarks measure the transfers in docs/operations/benchmarks.md#backups. Run each by itself:
+//
+//	go test ./broker/backup -run '^$' -bench Directory -benchtime 1x -timeout 1h -backup.size 10GB -backup.nodes 0
+//	go test ./broker/backup -run '^$' -bench SlowStore -benchtime 1x -timeout 1h -backup.size 300MB -backup.nodes 0
+//	go test ./broker/backup -run '^$' -bench BusyChain -benchtime 1x -timeout 1h -backup.nodes 0
 
 var (
 	benchPartitions = flag.Int("backup.partitions", 1, "partitions that share -backup.size")

@@ -20,4 +20,19 @@
 // A message leaves a queue only through exit, which takes a Cause.
 //
 // At all times accepted = ready + leased + retrying + acked + dead + expired, and each of these is a counter.
+//
+// A limit for each key is not fair by itself, because low offsets take every freed slot. A queue with rules for keys
+// therefore keeps a wait list for each key and priority. The lists are not logged, and a new leader reads the keys
+// again.
+//
+// A key that waits for its rate changes no job. Delaying its jobs would cost a write for each, and lose their order and
+// priority. Without memory for another key, that key waits, because evicting keys would make low rates inexact just
+// when there are many. There are no rates for named keys and no weights: they would need stored state for each key, and
+// a queue for each tier does the same.
+//
+// Large queues share retry timers, because one timer for each job would reach the limit during an outage and stop
+// delivery. Delays are rounded up, since ending them early would use up attempts.
+//
+// An ordered queue without a limit on attempts ignores a job's own limit, because a dead letter would leave a gap in
+// its key's events. Other queues obey it, or they would repeat a payment that was allowed one attempt.
 package queue

@@ -13,4 +13,6 @@
 // The relay reads the oldest rows and deletes them once they are durable, because a cursor would pass a row whose
 // transaction commits late. It polls and holds no lock while it publishes, because NOTIFY serializes commits and long
 // transactions block vacuuming.
+//
+// Every poll checks that the server is writable, because the empty table of a former primary would look healthy.
 package outbox

@@ -121,7 +121,7 @@ func configDoc() string {
 // settingsDoc is docs/reference/settings.md.
 func settingsDoc() string {
 	return "# Topic and queue settings\n\n" + cli.GeneratedNote +
-		"Write durations as `30s` or `7d`, and sizes as `64MiB`. The [glossary](glossary.md) explains the terms.\n" +
+		"Write durations as `30s` or `7d`, and sizes as `64MiB`. The [glossary](../applications/concepts.md#glossary) explains the terms.\n" +
 		"\n## Queue settings\n\n" +
 		"Set them with `millrace queues set TOPIC QUEUE NAME=VALUE`, with `ensure_queue` in Python and `ensureQueue` in TypeScript, " +
 		"or in `settings` over HTTP. In Go they are options of `Client.Queue`.\n\n" +
@@ -145,7 +145,7 @@ func settingsTable(table []protocol.SettingSpec) string {
 // routesDoc is docs/reference/routes.md.
 func routesDoc() string {
 	return "# HTTP routes\n\n" + cli.GeneratedNote +
-		"Start with the [examples](../applications/http.md). [HTTP details](http.md) has the rules that routes share, and " +
+		"[Use the HTTP API](../applications/http.md) has examples and the rules that routes share, and " +
 		"a broker's `/v1/openapi.json` has the full schemas of the responses.\n\n" + httpapi.Reference()
 }
 

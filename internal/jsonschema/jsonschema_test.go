@@ -173,6 +173,7 @@ func FuzzSchema(f *testing.F) {
 	})
 }
 
+// BenchmarkSchema measures validation, which should be no slower than json.Unmarshal.
 func BenchmarkSchema(b *testing.B) {
 	s, value := mustCompile(b, orderSchema), []byte(order)
 	require.Len(b, value, 200)

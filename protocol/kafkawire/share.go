@@ -29,8 +29,8 @@ const (
 	NotEmpty      Outcome = "not_empty"
 )
 
-// ConfigTopic has a subscription for each group with configs, which are that subscription's labels
-// (docs/contributing/design.md#the-gateway).
+// ConfigTopic has a subscription for each group with configs, which are that subscription's labels.
+// Package broker/group/sharegroup gives the reason.
 const ConfigTopic = "__group_configs"
 
 // RefuseConfigTopic returns an error for ConfigTopic, which clients must not use as a topic of their own.

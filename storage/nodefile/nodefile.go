@@ -124,7 +124,7 @@ func RefuseMember(disk vfs.FS, advice string) error {
 		return fmt.Errorf("%w (cluster %016x): %s", ErrMember, n.Cluster, advice)
 	}
 	if _, err := disk.Stat("raft/MANIFEST"); err == nil {
-		return fmt.Errorf("%w, and its %s file is missing or damaged; see docs/operations/cluster.md", ErrMember, Name)
+		return fmt.Errorf("%w, and its %s file is missing or damaged; see docs/operations/cluster-failures.md", ErrMember, Name)
 	}
 	return nil
 }

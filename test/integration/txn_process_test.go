@@ -79,6 +79,7 @@ func TestKilledBrokerCompletesItsTransactions(t *testing.T) {
 
 // BenchmarkPipeline consumes 100-byte messages, and publishes each to a durable topic by key, in transactions of 100.
 // One operation is one message. "separate" publishes, flushes and commits without a transaction.
+// With -benchtime 60000x, the target is 50,000 messages a second.
 func BenchmarkPipeline(b *testing.B) {
 	for _, nodes := range []int{1, 3} {
 		for _, partitions := range []int{1, 4, 12} {

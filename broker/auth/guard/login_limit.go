@@ -20,6 +20,10 @@ import (
 // An address has a few slots in which its passwords are checked. A right password frees its slot at once, and a wrong
 // one keeps it for a penalty. The wait comes before the check, so a guesser gains nothing by opening more connections
 // or by hanging up early.
+//
+// SCRAM proofs differ each time, so a client with a stale password looks like a guesser. A right password waits behind
+// both, which is why the rate cannot be lower. There is no limit for a user across addresses, because it would let
+// anyone delay that user everywhere.
 
 const (
 	// LoginSlots is the number of checks that an address may run at a time.

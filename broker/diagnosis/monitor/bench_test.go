@@ -21,6 +21,7 @@ import (
 )
 
 // BenchmarkConsole measures one sample, and one refresh of an open tab. Every topic has a queue, and ten have a backlog.
+// With -benchtime 20x, 10,000 topics should take as many allocations as 10.
 func BenchmarkConsole(b *testing.B) {
 	for _, topics := range []int{10, 10_000} {
 		b.Run(fmt.Sprint(topics, " topics"), func(b *testing.B) {

@@ -4,6 +4,9 @@
 // Every node samples itself and the partitions that it leads, at the same multiples of activity.Interval. Nothing is
 // replicated: the node that is asked sends one query to each other node and adds up the answers. So a history survives
 // a change of leader, and lacks only the share of a node that is down or has restarted.
+//
+// The history is not stored, because an idle cluster would then write all the time, and Prometheus keeps a longer past.
+// A missing answer is reported and not awaited, because the diagnosis is needed most while a node is down.
 package monitor
 
 import (

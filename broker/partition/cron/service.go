@@ -9,6 +9,9 @@
 // One partition stores all schedules so that a name is unique and an update is atomic. The owner is the user who last
 // changed the schedule, because any writer could otherwise publish on the creator's quota. Intervals are aligned to
 // 1970, so a schedule that every deployment creates anew is not postponed for ever.
+//
+// Running a schedule now is an ordinary publish by the caller. An extra occurrence would need a new record, and would
+// let any writer spend the owner's quota.
 package cron
 
 import (

@@ -1,5 +1,12 @@
 // Package group implements a consumer group member for package client: it keeps the connection and the membership,
 // reads the assigned partitions, and commits offsets.
+//
+// Heartbeats come from their own goroutine, so that a slow handler does not cost the membership. A loop that never
+// returns would then keep its partitions for ever, so the member gives them up after MaxHold.
+//
+// A member keeps its epoch when it reconnects, so a frozen node could forward an old commit much later. Commits are
+// therefore monotonic unless the program moves back. A sequence number would order those too, but would have to survive
+// a failover.
 package group
 
 import (

@@ -4,6 +4,13 @@
 // consecutive batches together as a run. A batch is resolved once it has its outcome, stored or failed.
 //
 //	Producer → topic → pipeline → sender → wire.Conn
+//
+// One request carries every partition that is ready, because a lock and a write for each would cost more than the
+// messages. Each partition still has its own batches, because the broker refuses runs singly. No timer holds back a
+// lone message.
+//
+// A producer asks for the topic's own durability by default. Otherwise it would have to know each topic's level, or pay
+// for durable writes on topics that are meant to be fast.
 package producer
 
 import (

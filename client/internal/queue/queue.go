@@ -3,6 +3,13 @@
 //
 // A handler is abandoned only if it has a timeout. Go cannot stop a goroutine, so freeing its slot would run more
 // handlers than were asked for.
+//
+// The client forms the sets of a handler, and quarters them for each failure. If the broker shrank its responses under
+// unlimited attempts too, it would send every job alone after a long outage, even to workers whose jobs cannot fail
+// each other.
+//
+// Package api/lease chooses among partitions separately. It fills one response with one request at a time, whereas this
+// package keeps a prefetch window full with many, so shared code would need a branch in most of its rules.
 package queue
 
 import (

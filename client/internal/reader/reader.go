@@ -1,4 +1,8 @@
 // Package reader implements reading a topic, on a dedicated connection, for package client.
+//
+// A table loads again when it meets a gap from compaction after its first load. A table that keeps up meets no gaps, so
+// this needs no clock. An interrupted load accepts gaps for half of delete_retention, because a rolling restart could
+// otherwise keep a large table from ever loading.
 package reader
 
 import (

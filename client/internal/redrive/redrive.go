@@ -1,6 +1,11 @@
 // Package redrive returns dead letters to their queues and groups, or drops them, for package client.
 //
 // It reads a page of letters to choose among them, leases the chosen ones, and moves each by storing a copy and acking it.
+//
+// The broker has no request for a redrive: dead letters are a queue, so the client can apply its own rate, filter and
+// count. Even a filtered redrive leases its letters, because two redrives that acked by offset would both publish the
+// same letter. A move is a transaction, since a message ID would cover only id_window, and a large redrive would use up
+// the topic's IDs.
 package redrive
 
 import (

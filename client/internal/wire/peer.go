@@ -6,6 +6,9 @@
 //	       Inbox ← Stream ← Conn ⇄ broker   one for each reader and consumer
 //
 // With routing, a Link and the ConnSet of a stream also have a Conn to each other node that leads one of their partitions.
+//
+// Checksums are computed on the goroutine that has time: the connection's or the application's. More goroutines would
+// not help, because hashing is faster than the socket's copy.
 package wire
 
 import (

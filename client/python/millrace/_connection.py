@@ -1,4 +1,4 @@
-"""One HTTP/1.1 connection. httptools parses its responses."""
+"""One HTTP/1.1 connection. httptools parses its responses, because http.client takes several times the CPU."""
 
 import contextlib
 import re

@@ -1,4 +1,8 @@
-"""Requests with a pool of connections, failover and backoff."""
+"""Requests with a pool of connections, failover and backoff.
+
+Both clients use threads and plain sockets. An event loop behind the blocking client would cost two thread switches
+for each call, and under gevent it makes Django refuse every query.
+"""
 
 import collections
 import contextlib

@@ -1,4 +1,8 @@
-"""Runs handlers in child processes. Each slot is a thread that owns one child at a time."""
+"""Runs handlers in child processes. Each slot is a thread that owns one child at a time.
+
+ProcessPoolExecutor would not do, because one dead child breaks its whole pool. Each queue has its own children,
+because a worker that shared them would have to lease more jobs than it can start.
+"""
 
 import atexit
 import contextlib

@@ -3,6 +3,7 @@
 Each topic has one request in flight. What is published meanwhile forms the next one, so joining adds no delay.
 The topic's own handlers have a request of their own, because a full topic accepts only theirs.
 A call may overtake one that is retried or has many requests, but not if they share a key.
+The client adds no message IDs of its own, because each takes memory in the broker for the whole id_window.
 """
 
 import collections

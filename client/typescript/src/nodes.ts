@@ -1,4 +1,6 @@
 // Chooses the node for requests, and ends those that get no answer.
+// It finds a frozen node by probing it, because a short timeout would turn every election or slow flush into an unknown
+// outcome.
 import { performance } from 'node:perf_hooks';
 import { clearInterval, setInterval } from 'node:timers';
 

@@ -1,4 +1,6 @@
 // Joins a worker's acks, other settlements and extensions into requests, which also bring its next jobs.
+// Separate requests would cost both sides nearly twice the CPU time. A slot starts its next job before the ack is
+// confirmed, or it would wait for a flush after every job.
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 

@@ -1,6 +1,9 @@
 // Package definitions keeps topics, queues, schemas, schedules, users and rights in files. It has the commands export and
 // apply, and serves dev --apply. It is a client: the broker reads no file, and does not know which objects one declares.
 // Nodes that each read a file could disagree.
+//
+// So apply cannot tell a removed line from a setting that something else owns, and leaves both alone. Rights are the
+// exception, because a removed line must revoke.
 package definitions
 
 import (

@@ -28,6 +28,10 @@ const (
 
 // TestPausesWhileAGatewayIsFrozen measures for how long transactional producers wait, with their default timeouts and
 // with short ones.
+//
+// Run it in the directory gateway, and add -kafka to measure Apache Kafka:
+//
+//	go test -v -tags clients -run TestPauses ./test/oracle -faults
 func TestPausesWhileAGatewayIsFrozen(t *testing.T) {
 	c := startMeasuredCluster(t)
 	j := findJDK(t, "kafka").compile(t, "testdata/Committer.java")

@@ -1,4 +1,7 @@
-"""Builds Django's TaskResult from a job's status and trace."""
+"""Builds Django's TaskResult from a job's status and trace.
+
+A separate store of results would cost further writes, and would miss crashes and lost leases.
+"""
 
 from __future__ import annotations
 

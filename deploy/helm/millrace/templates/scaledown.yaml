@@ -10,6 +10,8 @@
 {{- $command = append $command (printf "%s-%d.%s:7655" $name . (include "millrace.domain" $)) }}
 {{- end }}
 # Stops the upgrade, before it changes anything, unless the pods that stay are the cluster's only members.
+# It asks the monitoring port, which needs no password. It cannot be a pre-rollback hook, because Helm runs the hooks
+# that it stored with the old revision, which were rendered before the cluster grew.
 apiVersion: batch/v1
 kind: Job
 metadata:
