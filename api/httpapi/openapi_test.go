@@ -73,6 +73,10 @@ func TestEveryOperationAcceptsTheDefaultsOfTheDocument(t *testing.T) {
 		for path, methods := range a.document().Paths {
 			for method, op := range methods {
 				line := strings.ToUpper(method) + " " + fillPath(path)
+				if line == "DELETE /v1/topics/t" { // the other operations need t
+					a.topic("unneeded", 1)
+					line = "DELETE /v1/topics/unneeded"
+				}
 				query, body := strings.Fields(required[line].query), strings.Fields(required[line].body)
 				for _, p := range op.Parameters {
 					if p.Schema.Default != nil {
