@@ -26,12 +26,14 @@ func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 		must(t, b, "", "produce", "t", "x\r\n", "x\r\nmore", "\xff", "unasked")
 		padded := fmt.Sprintf(`head -c %d /dev/zero | tr '\0' x; cat`, client.MaxResultBytes-1)
 		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", padded, "--result", "-n", "3", "-q")
-		require.Equal(t, 2, strings.Count(worked.stderr, "no result was kept"), worked.stderr)
+		require.Equal(t, 1, strings.Count(worked.stderr, "no result was kept"), worked.stderr)
 		must(t, b, "", "consume", "t", "--queue", "q", "--exec", "cat", "-n", "1")
 		for address, result := range map[string]string{"t/0@0": longest, "t/0@1": "", "t/0@2": "", "t/0@3": ""} {
 			require.Contains(t, must(t, b, "", "jobs", "status", "q", address, "--wait", "1s", "-o", "json"), `"result":"`+result+`"`)
 		}
 		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@1", "-o", "json"), `"result_error":"no result was kept`)
+		require.True(t, longest[1:]+"\xff" == must(t, b, "", "jobs", "status", "q", "t/0@2", "--result-only"))
+		require.True(t, strings.Contains(must(t, b, "", "jobs", "status", "q", "t/0@2", "-o", "json"), `eHh4/w=="}`))
 		require.True(t, longest == must(t, b, "", "jobs", "status", "q", "t/0@0", "--result-only"))
 		require.Regexp(t, `result +x{1000}…\n  large result  1.00 MiB`, must(t, b, "", "jobs", "status", "q", "t/0@0"))
 		require.Regexp(t, `(?s)large result  1.00 MiB.*ACKED .*large result: 1048576 bytes`, must(t, b, "", "trace", "t/0@0"))

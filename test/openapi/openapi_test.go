@@ -165,6 +165,29 @@ func (c *checker) refused(line, body string) {
 	c.exchange(400, c.request(line, "application/json", body))
 }
 
+// checkCalls asks a queue without a worker, and then one whose worker gives a binary answer.
+func (c *checker) checkCalls() {
+	const queue = " /v1/topics/calls/queues/q"
+	c.call(201, "POST /v1/topics", `{"name":"calls","settings":{"partitions":1}}`)
+	c.call(201, "POST /v1/topics/calls/queues", `{"name":"q"}`)
+	c.send(504, "POST"+queue+"/ask?wait=1ms", "text/plain", "unanswered")
+
+	answered := make(chan struct{})
+	go func() {
+		defer close(answered)
+		leased := c.call(200, "POST"+queue+"/receive", `{"wait":"1m"}`)["messages"].([]any)[0].(object)
+		c.call(200, "POST"+queue+"/ack", fmt.Sprintf(`{"receipts":[%q],"result_base64":"/w=="}`, leased["receipt"]))
+	}()
+	response, err := http.Post(c.url+strings.TrimSpace(queue)+"/ask", "text/plain", strings.NewReader("answered"))
+	<-answered // the checker is not safe for concurrent use
+	require.NoError(c.t, err)
+	defer response.Body.Close()
+	require.Equal(c.t, http.StatusOK, response.StatusCode)
+	require.Empty(c.t, explain(c.validator.ValidateHttpResponse(response.Request, response)))
+	delete(c.unseen, "POST /v1/topics/{topic}/queues/{queue}/ask")
+	require.Equal(c.t, "/w==", c.call(200, "GET"+queue+"/job?offset=1")["result_base64"])
+}
+
 func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	node := system.Dev(t, "--data", t.TempDir(), "--http", "off", "--nodes", "3").Nodes[1]
 	c := newChecker(t, "http://"+node.API)
@@ -229,6 +252,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "POST"+jobs+"/ack", fmt.Sprintf(`{"receipts":[%q],"result":"sent"}`, lease()))
 	require.Equal(t, "sent", c.call(200, "GET"+jobs+"/job?offset=0&wait=1m")["result"])
 	c.call(404, "GET"+jobs+"/job?id=missing")
+	c.checkCalls()
 	c.call(200, "POST /v1/topics/jobs/publish", `{"text":"unwanted"}`)
 	c.call(200, "POST /v1/topics/jobs/publish", `{"text":"unwanted"}`)
 	require.Equal(t, "cancelled", c.call(200, "POST"+jobs+"/job/cancel", `{"offset":1}`)["state"])

@@ -6,12 +6,13 @@ import { traceLink, valueViewer } from '../message.js';
 import { jobLink, jobName, jobQuery, position, queuePath, stateBadge } from '../queue.js';
 import { flowCard, flowLoader, isRunning } from './flow.js';
 
-// jobResult shows a job's result. A large one is loaded on request.
+// jobResult shows a job's result. A large or binary one is loaded on request.
 export function jobResult(view, job) {
   if (job.result || !job.result_bytes) return job.result && mono(job.result);
   const load = async () => {
     const whole = await view.get(`${queuePath(job)}/job`, jobQuery(job));
-    fill(holder, whole.result ? valueViewer({ value: whole.result }) : note(whole.result_error, 'warn'));
+    const result = { value: whole.result, value_base64: whole.result_base64 };
+    fill(holder, whole.result || whole.result_base64 ? valueViewer(result) : note(whole.result_error, 'warn'));
   };
   const holder = h('div.content', {}, h('div', {}, button(`Show ${bytes(job.result_bytes)}`, load, { kind: 'small' })));
   return holder;
