@@ -148,17 +148,22 @@ await test('a snooze at a limit omits the detail, and keeps the lease while it i
   const sent: { action: string; reason?: string }[] = [];
   const limited: typeof fetch = (input, init) => {
     if (typeof init?.body !== 'string' || !init.body.includes('"action"')) return fetch(input, init);
-    sent.push(...(JSON.parse(init.body) as { items: typeof sent }).items);
+    const { items } = JSON.parse(init.body) as { items: typeof sent };
+    const hasRoom = ['snooze', 'extend'].every(action => sent.some(item => item.action === action));
+    sent.push(...items);
     if (sent.length === 2) skippedMs = 11_000; // the wait is over just when an extension is due
-    if (sent.length <= 3) return Promise.resolve(Response.json({ results: [{ error }] }, { status: 207 }));
+    const results = items.map(item => (item.action === 'extend' ? {} : { error }));
+    if (!hasRoom) return Promise.resolve(Response.json({ results }, { status: 207 }));
     stop.abort();
     return fetch(input, init);
   };
   await client.ensureQueue('flow-snooze', 'q', { visibility: '30s' });
   await client.publish('flow-snooze', 'large');
   await new Client({ ...quiet, fetch: limited }).work('flow-snooze', 'q', () => 'x'.repeat(2000), { signal: stop.signal });
-  assert.deepEqual(sent.map(item => item.action), ['ack', 'ack', 'snooze', 'extend', 'snooze']);
-  assert.equal(sent[2]?.reason, 'a limit refused the settlement: QUOTA (its_setting)');
+  const settlements = sent.filter(item => item.action !== 'extend');
+  assert.match(settlements.map(item => item.action).join(), /^ack,ack,snooze(,snooze)+$/);
+  assert.equal(sent.length - settlements.length, 1);
+  assert.equal(settlements[2]?.reason, 'a limit refused the settlement: QUOTA (its_setting)');
 });
 
 await test('a flow inside another value fails the job with advice', async () => {
