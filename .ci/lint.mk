@@ -14,11 +14,15 @@ ALL_TAGS := compat,soak,clients,alerts,kubernetes
 EXAMPLES := client/tracing examples/metering examples/outbox
 MODULES  := . gateway gateway/test/watermill $(EXAMPLES) bench/peers test/deploy deploy/release test/proof test/openapi test/browser
 
+# Plain make test compiles these packages without some of their files, which no other stage of CI does.
+SHORTENED = $$(grep -r -l --include='*_test.go' --exclude-dir=node_modules --exclude-dir=bin '^//go:build .*skiplong' . | sed 's,/[^/]*$$,,; s,^,../,' | sort -u)
+
 # The compiler and the analyzers spend less time on garbage collection.
 vet lint release: export GOGC := 300
 
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags $(ALL_TAGS) ./...; done
+	$(IN_WORKSPACE) vet -tags skiplong $(SHORTENED)
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do \
