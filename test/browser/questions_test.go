@@ -154,7 +154,7 @@ func TestDeletingATopicAsksAboutItsDeadLetters(t *testing.T) {
 	b.see("main", "t.dlq")
 	b.open("/topics/t")
 	b.click(".heading button", "Delete")
-	b.see("dialog", "Delete the topic t.dlq and 1 waiting dead letter")
+	b.see("dialog select", "Delete the topic t.dlq and 1 waiting dead letter")
 	b.enter("name", "t")
 	b.enter("letters", "delete")
 	b.click("dialog button", "Delete")
