@@ -235,6 +235,20 @@ func TestGroupCallDead(t *testing.T) {
 		testenv.Sleep(10 * time.Second)
 		require.EqualValues(t, 5, countLetters(t, c))
 	})
+	runSubtest(t, "nor are those after the first call of the next owner", func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		share(t, c, 1, 12)
+		first := startGroupWorkMany(t, joinGroup(t, c), all, func(ctx context.Context, records []*client.Record) error {
+			return giveUpOdd(ctx, records[8:])
+		})
+		testenv.Sleep(10 * time.Second)
+		require.NoError(t, first.stop())
+		require.EqualValues(t, 2, countLetters(t, c))
+		seekToStart(t, c)
+		startGroupWorkMany(t, joinGroup(t, c), client.SetOptions{Size: 4}, giveUpOdd)
+		testenv.Sleep(10 * time.Second)
+		require.EqualValues(t, 6, countLetters(t, c))
+	})
 	runSubtest(t, "an ignored refusal passes no record", func(t *testing.T) {
 		b := testenv.Start(t)
 		c := b.Client()

@@ -58,13 +58,14 @@ func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.Gro
 	}
 	defer release()
 	sender := queueSender{s, s.sourceOf(m.Group), to}
-	dying, err := sender.withoutRecent(ctx, dyingOf(m, s.log.Node.Now()), end)
+	dying, err := sender.withoutRepeats(ctx, m, end)
 	for err == nil && len(dying) > 0 {
 		var done []queue.Dying
 		done, err = sender.send(ctx, dying, false)
 		dying = dying[len(done):]
 		if err == nil && len(done) == 0 { // a former leader has sent some of them meanwhile
-			dying, err = sender.withoutRecent(ctx, dying, end)
+			s.unlettered = unlettered{}
+			dying, _, err = sender.withoutRecent(ctx, dying, end)
 		}
 	}
 	return err
@@ -92,9 +93,41 @@ func dyingOf(m *protocol.GroupDeadLetters, now int64) []queue.Dying {
 	return list
 }
 
-// withoutRecent deletes the records whose letters are waiting just before end, or after it. It sets the source's Since
-// to the time of the first record.
-func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, end uint64) ([]queue.Dying, error) {
+// letterOwner is a member of a group that sends letters to a topic.
+type letterOwner struct {
+	group  string
+	epoch  uint32
+	target uint64 // the topic's ID
+}
+
+// unlettered says that no record from an offset on has a letter. Only the partition's owner can change that, so a member
+// that works through a backlog needs one search for repeats, and not one for each request. The zero value says nothing.
+type unlettered struct {
+	owner letterOwner
+	from  uint64
+}
+
+// withoutRepeats returns the records of m that need a letter. end is that of the dead-letter partition.
+func (s *queueSender) withoutRepeats(ctx context.Context, m *protocol.GroupDeadLetters, end uint64) ([]queue.Dying, error) {
+	dying, owner := dyingOf(m, s.log.Node.Now()), letterOwner{m.Group, m.Epoch, s.to.ID()}
+	first, next := dying[0].Offset, dying[len(dying)-1].Offset+1
+	if known := &s.unlettered; known.owner == owner {
+		allNew := first >= known.from
+		known.from = max(known.from, next)
+		if allNew {
+			return dying, nil
+		}
+	}
+	dying, noneLater, err := s.withoutRecent(ctx, dying, end)
+	if noneLater && s.unlettered.owner != owner {
+		s.unlettered = unlettered{owner, next}
+	}
+	return dying, err
+}
+
+// withoutRecent deletes the records whose letters are waiting just before end, or after it. noneLater is true if it is
+// known that no later record has such a letter. It sets the source's Since to the time of the first record.
+func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, end uint64) (_ []queue.Dying, noneLater bool, err error) {
 	r := s.log.Storage.FrameReader()
 	defer r.Close()
 	for i := range dying {
@@ -105,8 +138,10 @@ func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, en
 		s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
 		target := Partition(s.source.Partition, s.to.Partitions())
 		query := LetterQuery{Source: s.source, Offsets: offsetsOf(dying[i:]), From: end - min(end, repeatWindow), Newest: true}
+		query.OrLater = len(dying) > 1 // the request for several letters has the level that this needs
 		found, err := s.to.Find(ctx, target, &query)
-		return slices.DeleteFunc(dying, func(d queue.Dying) bool { return slices.Contains(found, d.Offset) }), err
+		isFound := func(d queue.Dying) bool { return slices.Contains(found, d.Offset) }
+		return slices.DeleteFunc(dying, isFound), err == nil && query.OrLater && len(found) == 0, err
 	}
-	return dying, nil
+	return dying, false, nil
 }

@@ -47,6 +47,9 @@ type LetterQuery struct {
 	// Newest limits the search to the last logread.SearchBytes of the partition, and ends it when all are found.
 	Newest bool `json:",omitempty"`
 
+	// OrLater also finds one letter of a message after the last of Offsets, if there is one. It needs metadata level 10.
+	OrLater bool `json:",omitempty"`
+
 	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
 	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
 	// for any other source.
@@ -69,12 +72,20 @@ func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, er
 	}
 	origins := originReader{source: &q.Source, frames: log.FrameReader()}
 	defer origins.frames.Close()
+	missing, seeksLater := len(wanted), q.OrLater && len(q.Offsets) > 0
 	match := func(letter *protocol.Record) bool {
 		offset, mine := q.Source.Offset(letter.Headers)
-		if mine && wanted[offset] && origins.genuine(letter) && !r.predates(q, offset, letter) {
-			found, wanted[offset] = append(found, offset), false
+		later := seeksLater && offset > q.Offsets[len(q.Offsets)-1]
+		if !mine || !wanted[offset] && !later || !origins.genuine(letter) || r.predates(q, offset, letter) {
+			return false
 		}
-		return len(found) == len(wanted)
+		found, wanted[offset] = append(found, offset), false
+		if later {
+			seeksLater = false
+		} else {
+			missing--
+		}
+		return missing == 0
 	}
 	if q.Newest {
 		err = logread.ScanNewestRecords(ctx, log, logread.Range{From: q.From, To: end}, match)

@@ -71,7 +71,8 @@ type Sender struct {
 	refused map[uint32]int64 // by generation, the steady time of a recent refusal; guarded by Mover.turn
 	failed  map[uint32]bool  // the queues that wait for a retry after an error; guarded likewise
 
-	groupTurn env.LongLock // held while a letter of a group is sent
+	groupTurn  env.LongLock // held while a letter of a group is sent
+	unlettered unlettered   // guarded by groupTurn
 }
 
 // NewSender returns the Sender of a partition.
@@ -189,7 +190,7 @@ func (s *queueSender) send(ctx context.Context, dying []queue.Dying, search bool
 	}
 	// The SETTLE that marked them must be committed before their letters, or they could die twice. On a cluster
 	// this also confirms leadership after end was read, so the letters of any later leader come after end.
-	if err := s.log.Flush(ctx); err != nil {
+	if err := s.secure(ctx, missing); err != nil {
 		return nil, err
 	}
 	frames, n, err := s.compose(missing)
@@ -203,6 +204,15 @@ func (s *queueSender) send(ctx context.Context, dying []queue.Dying, search bool
 		}
 	}
 	return append(done, missing[:n]...), nil
+}
+
+// secure waits until what the letters depend on is committed. A group records nothing before its letters, so they depend
+// only on their records.
+func (s *queueSender) secure(ctx context.Context, dying []queue.Dying) error {
+	if s.source.isGroup() && dying[len(dying)-1].Offset < s.log.Storage.Durable().Offset {
+		return s.log.Barrier(ctx)
+	}
+	return s.log.Flush(ctx)
 }
 
 // find splits dying into the messages that already have a letter, from an attempt that was interrupted, and those that

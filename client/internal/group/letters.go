@@ -91,7 +91,7 @@ func (c *Call) Dead(ctx context.Context, failed []Failure) error {
 	return d.refusal
 }
 
-// giveUp stores the letters of records of the current call, in all partitions at once.
+// giveUp stores the letters of one or more records of the current call, in all partitions at once.
 //
 // Errors: *letterError.
 func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
@@ -123,7 +123,18 @@ func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
 		})
 	}
 	requests.Wait()
-	return cmp.Or(errs...)
+	if err := cmp.Or(errs...); err != nil {
+		return err
+	}
+	first := slices.IndexFunc(byShare, func(records []deadRecord) bool { return len(records) > 0 })
+	w.m.logLetters(len(failed), w.callParts[first].batch.claim, byShare[first][0])
+	return nil
+}
+
+// logLetters says that a number of records have become dead letters, and names one of them.
+func (m *Member) logLetters(records int, c *claim, example deadRecord) {
+	queue.VisibleLog(m.peer).Warn("millrace: the group's handler made records dead letters", "group", m.cfg.Group,
+		"records", records, "partition", c.name(), "offset", example.offset, "err", example.cause)
 }
 
 // deadRecord is a record of a claim that needs a letter.
@@ -132,11 +143,11 @@ type deadRecord struct {
 	cause  error
 }
 
-// storeLetters returns nil once the letters of the records are durable. It changes the slice.
+// storeLetters returns nil once the letters of the records are durable.
 //
 // Errors: *letterError.
 func (m *Member) storeLetters(ctx context.Context, c *claim, records []deadRecord) error {
-	slices.SortFunc(records, func(a, b deadRecord) int { return cmp.Compare(a.offset, b.offset) })
+	records = slices.SortedFunc(slices.Values(records), func(a, b deadRecord) int { return cmp.Compare(a.offset, b.offset) })
 	records = slices.CompactFunc(records, func(a, b deadRecord) bool { return a.offset == b.offset })
 	records = slices.DeleteFunc(records, func(r deadRecord) bool { return c.hasLetter(r.offset) })
 	for most := protocol.MaxGroupLetters; len(records) > 0; {
@@ -155,8 +166,6 @@ func (m *Member) storeLetters(ctx context.Context, c *claim, records []deadRecor
 		for _, it := range items {
 			c.addLetter(it.Offset)
 		}
-		queue.VisibleLog(m.peer).Warn("millrace: the group's handler made records dead letters", "group", m.cfg.Group,
-			"partition", c.name(), "offset", records[0].offset, "records", len(items), "err", records[0].cause)
 		records = records[len(items):]
 	}
 	return nil

@@ -116,7 +116,9 @@ func (w *worker) fail(ctx context.Context, err error) {
 		return
 	}
 	if dead && first.records == 1 {
-		if err = m.storeLetters(ctx, c, []deadRecord{{first.offset, err}}); err == nil {
+		record := deadRecord{first.offset, err}
+		if err = m.storeLetters(ctx, c, []deadRecord{record}); err == nil {
+			m.logLetters(1, c, record)
 			w.passLetter(ctx)
 			return
 		}
