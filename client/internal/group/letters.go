@@ -99,7 +99,7 @@ func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
 	for i, s := range w.callParts {
 		index[topicPartition{s.batch.claim.topic, s.batch.claim.partition}] = i
 	}
-	byShare := make([][]deadRecord, len(w.callParts))
+	byPart := make([][]deadRecord, len(w.callParts))
 	for _, f := range failed {
 		r := f.Record
 		i, known := index[topicPartition{r.Topic, r.Partition}]
@@ -107,12 +107,12 @@ func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
 			detail := fmt.Sprintf("%s/%d@%d is not a record of this call", r.Topic, r.Partition, r.Offset)
 			return &letterError{&protocol.Error{Code: protocol.BadRequest, Detail: detail}, f.Err}
 		}
-		byShare[i] = append(byShare[i], deadRecord{r.Offset, f.Err})
+		byPart[i] = append(byPart[i], deadRecord{r.Offset, f.Err})
 	}
-	errs := make([]error, len(byShare))
+	errs := make([]error, len(byPart))
 	turns := make(chan struct{}, maxLetterRequests)
 	var requests sync.WaitGroup
-	for i, records := range byShare {
+	for i, records := range byPart {
 		if len(records) == 0 {
 			continue
 		}
@@ -126,8 +126,8 @@ func (w *worker) giveUp(ctx context.Context, failed []Failure) error {
 	if err := cmp.Or(errs...); err != nil {
 		return err
 	}
-	first := slices.IndexFunc(byShare, func(records []deadRecord) bool { return len(records) > 0 })
-	w.m.logLetters(len(failed), w.callParts[first].batch.claim, byShare[first][0])
+	first := slices.IndexFunc(byPart, func(records []deadRecord) bool { return len(records) > 0 })
+	w.m.logLetters(len(failed), w.callParts[first].batch.claim, byPart[first][0])
 	return nil
 }
 
