@@ -12,13 +12,13 @@ import (
 // searched the log.
 
 // ReasonMayBeOutdated is why a redriven message becomes a dead letter again if the log cannot show that.
-const ReasonMayBeOutdated = "the key may have had a newer job, which the topic no longer has; " +
+const ReasonMayBeOutdated = "the key may have had a newer job, of which the queue no longer knows; " +
 	"publish the key's present state and drop this letter, or redrive it with --into to run it regardless"
 
 // RedriveVerdict is what a search of the log has found out about a redriven message. With the zero value, it may run.
 type RedriveVerdict struct {
 	ReplacedBy    uint64 // the offset of the message that has replaced its original; 0 = none was found
-	MayBeOutdated bool   // messages that were published after its original are removed
+	MayBeOutdated bool   // messages that were published after its original are removed, or precede the queue
 }
 
 // awaitCheck makes the key of a waiting message wait for CheckedRedrive.

@@ -85,3 +85,18 @@ func TestARedriveUnderLatestIsRefusedOnceNewerJobsMayBeRemoved(t *testing.T) {
 		require.Equal(s, []string{"v1"}, s.drain("a"), "the reason names this way")
 	})
 }
+
+func TestARedriveUnderLatestIsRefusedIfARemovedQueueHadANewerJob(t *testing.T) {
+	onFlowSite(t, 1, client.Latest(), func(s flowSite) {
+		s.enqueue("a", version("v1"))
+		s.take("a", "v1", dying)
+		s.enqueue("a", version("v2"))
+		s.take("a", "v2", succeeding)
+		testenv.Sleep(time.Second)
+		require.NoError(s, s.cl.DeleteSubscription(s.Context(), "a", "q"))
+		s.addQueue("q", client.Latest())
+		s.redriveAll()
+		require.Empty(s, s.drain("q"))
+		require.EqualValues(s, 1, s.waitingLetters())
+	})
+}

@@ -66,6 +66,7 @@ type keyedJob struct {
 	headers    uint64 // hash, without the counter of redrives
 	addressed  bool   // it is meant for this queue only, so a redriven one has died here
 	outside    bool   // it has not entered the queue, but may be the original of a job that died in another
+	early      bool   // it is outside only because it precedes the queue, so a removed one of that name may have run it
 }
 
 // redrivenJob is a job for which a search runs.
@@ -75,7 +76,7 @@ type redrivenJob struct {
 	newestStep keyedJob // the same among steps, which newest leaves out until the search ends
 
 	original  uint64 // its offset; 0 if it was not found
-	undecided bool   // the search has ended without the original, but has seen another job of the key
+	undecided bool   // another job of the key was seen, of which the search cannot tell whether it has replaced this one
 }
 
 // compareWith is given the earlier jobs of r's key, newest first, and keeps in r.newest the one that replaces r. It
@@ -87,6 +88,7 @@ func (r *redrivenJob) compareWith(job keyedJob) (decided bool) {
 	switch {
 	// The job has not entered the queue, so it replaces nothing.
 	case job.outside && !mayBeOriginal:
+		r.undecided = r.undecided || job.early && !sameValue
 	case r.origin.IsStep():
 		decided = job.origin.NewerThan(r.origin)
 		if decided && !sameValue {
@@ -186,7 +188,7 @@ func (s *Search) finish() {
 	s.giveUpFrom(0)
 	for _, open := range s.open {
 		for _, r := range open {
-			r.undecided = r.newest.published != 0 // as after a compaction, which keeps only the newer job
+			r.undecided = r.undecided || r.newest.published != 0 // as after a compaction, which keeps only the newer job
 			r.newest = keyedJob{}
 			s.decided = append(s.decided, r)
 		}
@@ -262,7 +264,8 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 			forAnother := c.Addressee != 0 && c.Addressee != s.Generation
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
 				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own),
-				addressed: c.Addressee != 0 && !forAnother, outside: forAnother || offset < s.queueStart})
+				addressed: c.Addressee != 0 && !forAnother, outside: forAnother || offset < s.queueStart,
+				early: c.Addressee == 0 && offset < s.queueStart})
 		}
 	}
 	return jobs, c.Bytes, nil
