@@ -43,7 +43,7 @@ const (
 	HeaderParent      = "x-flow-parent"  // the address of the job that returned this one
 	HeaderParts       = "x-parts"        // of a callback: the number of its parts
 	HeaderBatch       = "x-batch"        // of a callback: its Layout
-	HeaderMaxAttempts = "x-max-attempts" // replaces the queue's max_attempts
+	HeaderMaxAttempts = "x-max-attempts" // lowers the queue's max_attempts, or raises its default
 	HeaderTimeout     = "x-timeout-ms"   // replaces the worker's time limit for a handler
 
 	HeaderAllowFailedParts = "x-allow-failed-parts" // of a callback, with any value: it runs even if parts have failed

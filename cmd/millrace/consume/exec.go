@@ -380,7 +380,7 @@ func (w *worker) lastAttempt(ctx context.Context, d *client.Delivery) bool {
 	return limit > 0 && d.Attempt >= limit
 }
 
-// attemptLimit returns the job's own limit on attempts, or else that of its queue. 0 means none, or that it is not known.
+// attemptLimit returns the limit on attempts that applies to the job. 0 means none, or that it is not known.
 func attemptLimit(config *queue.Config, d *client.Delivery) int {
 	own := flow.MaxAttempts(d.Headers)
 	if config == nil {
