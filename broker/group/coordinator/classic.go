@@ -44,13 +44,16 @@ type classicGroup struct {
 // restoreRosters starts the coordinators of classic groups, so that members expire even if none of them returns.
 func (s *Groups) restoreRosters() {
 	for _, name := range s.rosters.RosterGroups() {
-		g, err := s.lockCoordinator(name)
+		g, err := s.lockCoordinator(name) // creates the coordinator
 		if err != nil {
 			s.log.Warn("cannot restore the members of a group", "group", name, "error", err)
 			continue
 		}
 		g.unlock()
-		if !s.coordinates() { // followLeadership may have missed this coordinator
+
+		// If this node has lost the leadership meanwhile, followLeadership may have discarded the coordinators before
+		// this one existed.
+		if !s.coordinates() {
 			g.resign()
 			return
 		}

@@ -80,7 +80,8 @@ func (s *idSearch) searchByTime(ctx context.Context, m *jobwire.Lookups, wanted 
 	return nil
 }
 
-// searchUnfinished looks for the missing IDs among the delayed messages, and in the backlog from floor on.
+// searchUnfinished looks for the missing IDs among the delayed messages, and in the backlog from floor on. Each of the
+// two searches has its own limit on what it reads, so that many delayed messages cannot hide a job in the backlog.
 func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
 	if len(s.missing) == 0 {
 		return nil

@@ -16,7 +16,7 @@ import (
 
 // routingState is guarded by the Link's mu. Entries that no source has asked for during two sweeps are removed.
 type routingState struct {
-	started bool
+	started bool          // the other fields are set, which happens when a route is first needed
 	changed chan struct{} // capacity 1: sources should ask for their connection again
 	topics  map[string]*topicRoutes
 	directs map[uint64]*directConn // by node
@@ -124,8 +124,11 @@ func (l *Link) Route(topic string, partition uint32) *Conn {
 	return l.conn
 }
 
-// Refresh asks for the leaders of a topic without waiting. via is the connection to ask; nil = the shared one. A change
-// of leader ends the partition's handles on every node, so a source that calls Refresh after each OPEN misses none.
+// Refresh asks for the leaders of a topic without waiting. via is the connection to ask; nil = the shared one. It does
+// nothing while the link has no routes to keep current.
+//
+// A change of leader ends the partition's handles on every node, and their owners then send OPEN again. So a caller
+// that refreshes after each OPEN learns of every change of leader.
 func (l *Link) Refresh(topic string, via *Conn) {
 	l.mu.Lock()
 	if !l.started {

@@ -339,8 +339,8 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 	}
 }
 
-// takeJoined adds one batch for the small frames at the start of frames to out, and returns their bytes. It returns 0
-// if the first frame is left to takeFrame.
+// takeJoined adds one batch for the small frames at the start of frames to out, because a client spends more time on a
+// batch than on a small record. It returns the bytes of those frames, or 0 if the first frame is left to takeFrame.
 func (cur *cursor) takeJoined(out *fetchedBatches, limit int, frames []byte) int {
 	first := firstFrame(frames)
 	room := limit - out.size
@@ -351,7 +351,7 @@ func (cur *cursor) takeJoined(out *fetchedBatches, limit int, frames []byte) int
 	if used > 0 {
 		out.extend(longer)
 		cur.next = end
-		cur.expanded -= used // as countFrame counts plain frames
+		cur.expanded -= used // these frames leave the queue, and none of them is compressed
 	}
 	return used
 }
