@@ -167,18 +167,17 @@ func (b *GroupBatch) Epoch() uint32 { return b.in().Epoch() }
 // First is the first offset of the batch.
 func (b *GroupBatch) First() uint64 { return b.in().First() }
 
-// End returns the offset after the batch, which Commit commits. It decreases if Records ends early because
-// the partition is moving.
+// End returns the offset after the batch, which Commit commits. It decreases if Records ends early.
 func (b *GroupBatch) End() uint64 { return b.in().End() }
 
-// Held reports whether this member still owns the partition and has not been asked to release it. It is also
-// false while the broker does not answer; see SessionTimeout.
+// Held reports whether this member still owns the partition and has not been asked to release it. Once it is
+// false, it stays false.
 func (b *GroupBatch) Held() bool { return b.in().Held() }
 
-// Records yields the records in offset order. It ends early if the batch is no longer Held. If the loop
-// breaks or returns, the current record and the later ones come again. Records continues after the context of
-// Batches has ended, so a loop that must stop promptly checks that context before each record.
-// The records may be kept.
+// Records yields the records in offset order. It ends early if the batch is no longer Held, or if the broker
+// does not answer; see SessionTimeout. If the loop breaks or returns, the current record and the later ones come
+// again. Records continues after the context of Batches has ended, so a loop that must stop promptly checks that
+// context before each record. The records may be kept.
 func (b *GroupBatch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range b.in().Records() {

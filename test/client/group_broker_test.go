@@ -372,7 +372,7 @@ func TestGroupFencesAZombie(t *testing.T) {
 			require.Equal(t, uint64(0), b.First(), "nothing was committed")
 			require.Equal(t, mine[b.Partition()].Epoch()+1, b.Epoch())
 			require.NoError(t, b.Commit(within(t)))
-			require.False(t, mine[b.Partition()].Held(), "the zombie knows by its own clock")
+			require.True(t, mine[b.Partition()].Held(), "the zombie does not know")
 			taken := during(t, func() error { return mine[b.Partition()].Commit(within(t)) })
 			other := during(t, func() error { return mine[1-b.Partition()].Commit(within(t)) })
 			release()

@@ -175,22 +175,22 @@ func TestGroupBatchEndsWhileTheBrokerIsSilentAndThenContinues(t *testing.T) {
 		var late testenv.LateAnswers
 		c := b.Client(client.Dialer(late.Dialer(b.Dial)))
 		createFilled(t, c, 1, 4, "m")
-		var offsets []uint64
+		var offsets, ends []uint64
 		for batch, err := range joinGroup(t, c, client.SessionTimeout(time.Minute)).Batches(t.Context()) {
 			require.NoError(t, err)
 			for rec := range batch.Records() {
-				require.True(t, batch.Held())
 				if offsets = append(offsets, rec.Offset); rec.Offset == 1 {
 					late.Hold(20 * time.Second)
 					time.Sleep(10 * time.Second)
-					require.False(t, batch.Held())
 				}
 			}
-			if len(offsets) >= 4 {
+			require.True(t, batch.Held(), "or the loop would discard records that do not come again")
+			if ends = append(ends, batch.End()); len(offsets) >= 4 {
 				break
 			}
 		}
 		require.Equal(t, []uint64{0, 1, 2, 3}, offsets)
+		require.Equal(t, []uint64{2, 4}, ends)
 	})
 }
 

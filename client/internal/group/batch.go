@@ -97,8 +97,12 @@ func (b *Batch) End() uint64 { return b.end.Load() }
 // offsets counts the offsets of the batch, some of which may have no record.
 func (b *Batch) offsets() int { return int(b.End() - b.first) }
 
-// Held reports whether the member certainly still owns the partition, and has not started to give it up.
-func (b *Batch) Held() bool { return !b.claim.quit.Load() && !b.claim.m.lapsed.Load() }
+// Held reports whether the member has neither lost the partition nor started to give it up. False is final, because a
+// loop then discards its work, and relies on the next owner to repeat it.
+func (b *Batch) Held() bool { return !b.claim.quit.Load() }
+
+// mayContinue reports whether the batch is Held, and the member's lease has not ended.
+func (b *Batch) mayContinue() bool { return b.Held() && !b.claim.m.lapsed.Load() }
 
 // Commit commits the end of the batch.
 func (b *Batch) Commit(ctx context.Context) error { return b.claim.commit(ctx, b.end.Load()) }
@@ -112,7 +116,7 @@ func (b *Batch) CommitAt(ctx context.Context, offset uint64) error {
 	return b.claim.commit(ctx, offset)
 }
 
-// Records iterates over the records. If the batch is no longer Held, the iteration stops before the next record,
+// Records iterates over the records. Unless the batch mayContinue, the iteration stops before the next record,
 // and the batch ends there. A record counts as handled once the loop asks for the next, so not if the loop breaks.
 func (b *Batch) Records() iter.Seq[*wire.Record] {
 	return func(yield func(*wire.Record) bool) {
@@ -134,7 +138,7 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 					continue
 				}
 				c.m.noteStep()
-				if !b.Held() {
+				if !b.mayContinue() {
 					cut := max(rec.Offset, b.first)
 					b.spare += b.end.Swap(cut) - cut // they come again if the member keeps the partition
 					return
@@ -562,7 +566,7 @@ func (m *Member) finish() error {
 	}
 	abandoned := c.phase >= settling // the partition was given up or lost before the loop finished the batch
 	m.mu.Unlock()
-	if untouched && !m.warned && !b.explicitOnly && b.Held() {
+	if untouched && !m.warned && !b.explicitOnly && b.mayContinue() {
 		m.warned = true
 		m.peer.Log.Warn("the loop finished no record of a batch, so the batch is not committed and comes again; iterate over its Records without a break, or Commit it to skip it",
 			"group", m.cfg.Group, "partition", c.name(), "from", b.first, "to", end)

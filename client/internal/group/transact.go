@@ -67,7 +67,7 @@ func (b *Batch) beginTransaction(ctx context.Context, offset uint64) (from uint6
 	switch end := b.end.Load(); {
 	case closed:
 		return 0, wire.ErrClosed
-	case lost, end == from && !b.Held(): // revoked before its first record
+	case lost, end == from && !b.mayContinue(): // ended before its first record
 		return 0, ErrFenced
 	case offset <= from || offset > end:
 		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("offset %d is not in the uncommitted part of the batch, (%d, %d]", offset, from, end)}
