@@ -3,7 +3,9 @@ package client_test
 import (
 	"context"
 	"math/rand/v2"
+	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -304,5 +306,40 @@ func TestGroupMembersWithoutPartitionsWaitAndTakeOver(t *testing.T) {
 		}
 		_, times = w.count()
 		require.Equal(t, total, times, "each message once")
+	})
+}
+
+func TestGroupHandlesANewRecordAtTheOffsetOfALostOneWithALetter(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		startOn := func(disk vfs.FS) *brokertest.Broker {
+			return testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+		}
+		disk := vfs.NewMem()
+		before := startOn(disk)
+		var current atomic.Pointer[brokertest.Broker]
+		current.Store(before)
+		c := before.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			return current.Load().Dial(ctx, network, addr)
+		}))
+		topicOf(t, c, 1)
+		w := startGroupWork(t, joinGroup(t, c), func(ctx context.Context, records []*client.Record) error {
+			if current.Load() == before {
+				return giveUpOdd(ctx, records)
+			}
+			return nil
+		})
+		testenv.Sleep(time.Minute)
+		empty := disk.Crash(rand.New(rand.NewPCG(1, 2)))
+		share(t, c, 1, 2)
+		testenv.Sleep(10 * time.Second)
+		require.EqualValues(t, 1, countLetters(t, c))
+		w.takeCalls()
+
+		current.Store(startOn(empty))
+		before.DropConnections()
+		testenv.Sleep(10 * time.Second)
+		share(t, c, 1, 2)
+		testenv.Sleep(10 * time.Second)
+		require.Equal(t, []int{2}, w.takeCalls())
 	})
 }

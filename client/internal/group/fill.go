@@ -249,7 +249,6 @@ func (w *worker) add(b *Batch, records, bytes int) bool {
 // letters. It also ends b before a frame with malformed records, and returns the error for that.
 func (w *worker) decode(b *Batch, maxRecords, maxBytes int) (hasLetters bool, damage *wire.CorruptError) {
 	c, store := b.claim, &w.m.records
-	c.forgetLetters(b.first)
 	whole := b.End()
 	end := whole
 	full := func() bool { return len(w.records) >= maxRecords || w.bytes >= maxBytes }

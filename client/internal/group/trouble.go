@@ -88,6 +88,7 @@ func (w *worker) succeed() {
 func (w *worker) pass(s callPart) {
 	c := s.batch.claim
 	s.batch.handled, c.removed = s.batch.End(), nil
+	c.forgetLetters(s.batch.End()) // if the log loses its end, other records get their offsets
 	suspects := max(c.trouble.suspects-s.suspects(), 0)
 	limit := min(c.trouble.limit, suspects)
 	w.m.endTrouble(c)
