@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
@@ -403,5 +404,22 @@ func TestClientCloseGivesUpAfterOneDeliveryTimeoutAndLogsTheLoss(t *testing.T) {
 		require.ErrorAs(t, c.Close(), &lost)
 		require.Equal(t, 5*time.Second, time.Since(began))
 		require.Equal(t, 3, strings.Count(log.String(), "1 message undelivered"))
+	})
+}
+
+func TestClientCloseLetsEveryProducerAcceptMessagesWhileItWaitsForOne(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		var late testenv.LateAnswers
+		c := b.Client(client.Dialer(late.Dialer(b.Dial)))
+		slow, idle := producer(t, c), producer(t, c)
+		late.Hold(5 * time.Second)
+		require.NoError(t, slow.Async(message("m"), nil))
+		closed := during(t, c.Close)
+		testenv.Sleep(time.Second)
+		assert.NoError(t, idle.Async(message("m"), nil), "as a handler that is still running would")
+		testenv.Sleep(10 * time.Second)
+		require.NoError(t, closed())
+		require.EqualValues(t, 2, recordsIn(t, b.Client(), "t"))
 	})
 }

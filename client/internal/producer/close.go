@@ -3,6 +3,7 @@ package producer
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
@@ -13,8 +14,9 @@ import (
 // Close sends the buffered messages until ctx ends, and stops the producer; see client.Producer.Close.
 func (p *Producer) Close(ctx context.Context) error { return p.close(ctx, ctx) }
 
-// closeWithClient closes a producer that the application has left open.
-func (p *Producer) closeWithClient() error {
+// closeWithClient closes a producer that the application has left open. draining counts the client's producers that are
+// still sending what they had accepted, including this one.
+func (p *Producer) closeWithClient(draining *sync.WaitGroup) error {
 	limit := p.cfg.Timeout
 	if p.cfg.Transactional { // its open transaction will never commit
 		limit = 0
@@ -24,9 +26,11 @@ func (p *Producer) closeWithClient() error {
 	p.mu.Lock()
 	p.clientClosing = true
 	p.mu.Unlock()
-	// Handlers may still be running. If the producer refused their messages throughout a long wait, their jobs would use
+	// Handlers may still be running. If any producer refused their messages throughout a long wait, their jobs would use
 	// up attempts.
 	_ = p.Drain(ctx) // close reports what is left
+	draining.Done()
+	draining.Wait()
 	return p.close(ctx, context.Background())
 }
 

@@ -33,9 +33,10 @@ func (s *Set) Close() error {
 	producers := slices.Collect(maps.Keys(s.producers))
 	s.mu.Unlock()
 	errs := make([]error, len(producers))
-	var closing sync.WaitGroup
+	var draining, closing sync.WaitGroup
+	draining.Add(len(producers))
 	for i, p := range producers {
-		closing.Go(func() { errs[i] = p.closeWithClient() })
+		closing.Go(func() { errs[i] = p.closeWithClient(&draining) })
 	}
 	closing.Wait()
 	return errors.Join(errs...)
