@@ -16,7 +16,7 @@ import (
 
 // routingState is guarded by the Link's mu. Entries that no source has asked for during two sweeps are removed.
 type routingState struct {
-	started bool          // the other fields are set, which happens when a route is first needed
+	started bool          // the other fields are set, which happens only for a link to a cluster
 	changed chan struct{} // capacity 1: sources should ask for their connection again
 	topics  map[string]*topicRoutes
 	directs map[uint64]*directConn // by node
