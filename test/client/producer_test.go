@@ -441,7 +441,7 @@ func TestConnectionToASilentPeerIsClosed(t *testing.T) {
 		conn.Open(1)
 		conn.Run()
 		conn.AwaitEnd()
-		require.ErrorContains(t, <-lost, "nothing received for 2.5 ping intervals")
+		require.ErrorContains(t, <-lost, "nothing received for ")
 		conn = s.Greet()
 		conn.Open(1)
 		conn.Ack(conn.Run(), 0)

@@ -655,3 +655,38 @@ func TestTableIsStaleWhileOnePartitionIsUnreadable(t *testing.T) {
 		require.Error(t, err)
 	})
 }
+
+// mutedConn drops what arrives while muted is set, like a network that loses packets.
+type mutedConn struct {
+	net.Conn
+	muted *atomic.Bool
+}
+
+func (c mutedConn) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		if err != nil || !c.muted.Load() {
+			return n, err
+		}
+	}
+}
+
+func TestTableCountsASilentOutageFromItsStart(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		newKeyedTopic(t, b.Client(), compactedTopic).put("a", "1")
+		var muted atomic.Bool
+		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := b.Dial(ctx, network, addr)
+			return mutedConn{conn, &muted}, err
+		}
+		table := tableOf(t, b.Client(client.Dialer(dial)))
+
+		muted.Store(true)
+		testenv.Sleep(time.Minute)
+		staleFor, err := table.Stale()
+		muted.Store(false)
+		require.Error(t, err)
+		require.InDelta(t, 60, staleFor.Seconds(), 5, "in virtual time")
+	})
+}

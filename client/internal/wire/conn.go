@@ -325,6 +325,7 @@ func (c *Conn) keepAlive() {
 	}
 	var drained <-chan time.Time
 	var reads, writes uint64
+	lastRead := time.Now() // as the ticks see it
 	silent, quiet, ticks := 0, 0, 0 // silent counts the ticks without a read, and quiet the ticks without a write
 	for {
 		select {
@@ -346,7 +347,7 @@ func (c *Conn) keepAlive() {
 			}
 			silent, quiet = silent+1, quiet+1
 			if n := c.reads.Load(); n != reads || c.waiting.Load() {
-				reads, silent = n, 0
+				reads, silent, lastRead = n, 0, time.Now()
 			}
 			if n := c.writes.Load(); n != writes {
 				writes, quiet = n, 0
@@ -354,7 +355,7 @@ func (c *Conn) keepAlive() {
 			// Fail after five silent ticks, which are 2.5 intervals. With a short timeout, also allow for a ping that
 			// waits behind a large upload.
 			if silent >= 5 && (!shortTimeout || time.Duration(silent-1)*step >= c.uploadTime()) {
-				c.Fail(errSilent)
+				c.Fail(&SilenceError{Lasted: time.Since(lastRead)})
 			} else if quiet >= 2 || shortTimeout && silent == 1 {
 				quiet = 0
 				c.postPing(0)

@@ -3,6 +3,7 @@ package wire
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -16,10 +17,14 @@ var (
 	ErrDisconnected = errors.New("client: connection lost")
 )
 
-var (
-	errSilent  = errors.New("nothing received for 2.5 ping intervals")
-	errDrained = errors.New("broker is going away and its drain timeout has expired")
-)
+var errDrained = errors.New("broker is going away and its drain timeout has expired")
+
+// SilenceError ends a connection on which nothing has arrived for too long.
+type SilenceError struct {
+	Lasted time.Duration
+}
+
+func (e *SilenceError) Error() string { return fmt.Sprintf("nothing received for %v", e.Lasted) }
 
 // Retriable reports whether a retry may succeed: after a lost connection, a refusal with a retriable code, or an
 // unknown handle, which a new OPEN replaces.

@@ -104,7 +104,8 @@ func (c *Conn) noQuorum(cause error) {
 
 // avoidFailedNode makes the next connection start at another node if err shows that this one is silent or stopping.
 func (c *Conn) avoidFailedNode(err error) {
-	if errors.Is(err, errSilent) || errors.Is(err, errNodeSilent) || errors.Is(err, protocol.ShuttingDown) {
+	_, silent := errors.AsType[*SilenceError](err)
+	if silent || errors.Is(err, errNodeSilent) || errors.Is(err, protocol.ShuttingDown) {
 		c.peer.nodes.avoid(c.addr, c.peer.Now())
 	}
 }
