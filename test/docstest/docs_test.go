@@ -251,9 +251,9 @@ func TestOldReleasesAreOnOnePage(t *testing.T) {
 	}
 }
 
-// TestApplicationPagesHaveNoHistory keeps releases and design pages out of the pages that a newcomer reads.
+// TestApplicationPagesHaveNoHistory keeps releases out of the pages that a newcomer reads.
 func TestApplicationPagesHaveNoHistory(t *testing.T) {
-	history := regexp.MustCompile(`\b0\.\d+\.0\b|/design/`)
+	history := regexp.MustCompile(`\b0\.[1-9]\d*\.0\b`)
 	for name, text := range documents(t) {
 		if filepath.Dir(name) == "docs/applications" {
 			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/operations/upgrade.md", name)

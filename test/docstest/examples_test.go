@@ -38,7 +38,7 @@ const exampleScript = `
 millrace() {
   local form=()
   case "$* " in
-    "nc frame "*|"backup "*" - "*|"consume "*" -f "*|*" -o csv "*|*" --result-only "*) ;;
+    "nc frame "*|"backup "*" - "*|"consume "*" -f "*|"consume "*" -g "*|*" -o csv "*|*" --result-only "*) ;;
     *) [ -z "$JSON" ] || form=(-o json) ;;
   esac
   case "$* " in

@@ -13,6 +13,7 @@ import (
 
 // notRun gives the reason for each block, or line of one, that no test runs.
 var notRun = map[string]string{
+	"benchmarks/backups": "takes an hour",
 	"backup/use-s3":      "needs an S3 service, which the machines of TestManual lack",
 	"deployment/compose": "needs a Docker engine",
 	"deployment/gateways-in-the-nodes-of-compose": "needs a Docker engine; TestComposeRunsAGatewayInEachNode uses its certificate and files",
