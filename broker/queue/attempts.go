@@ -45,16 +45,23 @@ func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop
 // defaultMaxAttempts is the limit of a queue that names none.
 var defaultMaxAttempts = uint16(protocol.SettingMaxAttempts.Spec().Default)
 
+// The Python library creates the queues of tasks with this name, and with this limit unless the application has one.
+const (
+	taskQueue       = "workers"
+	taskMaxAttempts = 20
+)
+
 // AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
 //
 // A publisher does not know every queue of its topic, so a message can lower a limit that a queue has chosen, but not
-// raise it. Stored settings do not show whether the default was named, so the default counts as no choice.
+// raise it. Stored settings do not show whether the default was named, so a default counts as no choice.
 func (c *Config) AttemptLimit(own uint16) uint16 {
 	neverSkips := c.Ordered && c.MaxAttempts == 0
+	isDefault := c.MaxAttempts == defaultMaxAttempts || c.ForTasks && c.MaxAttempts == taskMaxAttempts
 	switch {
 	case own == 0, neverSkips, c.LastStop:
 		return c.MaxAttempts
-	case c.MaxAttempts == 0, c.MaxAttempts == defaultMaxAttempts:
+	case c.MaxAttempts == 0, isDefault:
 		return own
 	}
 	return min(own, c.MaxAttempts)

@@ -23,6 +23,7 @@ type Config struct {
 	DeadExpired      bool   // expired messages are dead-lettered
 	Paused           bool   // nothing is leased
 	LastStop         bool   // it holds dead letters that have nowhere to go, so no limit on attempts applies
+	ForTasks         bool   // it has the name of a task queue, whose default MaxAttempts differs
 
 	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 
@@ -50,7 +51,7 @@ func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
 		KeyInFlight: int32(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
-		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop,
+		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop, ForTasks: spec.Name == taskQueue,
 		KeyInterval: intervalOf(s.Get(protocol.SettingKeyRate)),
 	}
 }

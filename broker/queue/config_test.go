@@ -31,3 +31,14 @@ func TestAMessageRaisesOnlyTheDefaultLimitOnAttempts(t *testing.T) {
 		require.Equal(t, want, new(Config{MaxAttempts: ofQueue}).AttemptLimit(8), "max_attempts=%d", ofQueue)
 	}
 }
+
+func TestATaskRaisesTheDefaultLimitOfItsQueue(t *testing.T) {
+	limit := func(queue string, maxAttempts uint64) uint16 {
+		settings := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: maxAttempts}}
+		config := ConfigOf("tasks.default", &protocol.SubscriptionSpec{Name: queue, Settings: settings})
+		return config.AttemptLimit(50)
+	}
+	require.EqualValues(t, 50, limit("workers", 20))
+	require.EqualValues(t, 19, limit("workers", 19))
+	require.EqualValues(t, 20, limit("payments", 20))
+}

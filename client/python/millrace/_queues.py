@@ -20,6 +20,7 @@ Settings = Mapping[str, Duration | int | bool]
 QUEUE = "workers"  # the broker's queue on each topic of tasks
 TYPE_HEADER = "x-job-type"  # with latest, a call replaces only those of its key that have the same value here
 DEFAULTS: Settings = {"retain": True, "max_attempts": 20, "backoff_min": 2, "backoff_max": "1h", "backoff_jitter": 20}
+DEFAULT_LIMITS = 5, 20  # on attempts, of the broker and of tasks: the only ones that a call can raise
 TEST_URL = "MILLRACE_TEST_URL"  # set by the pytest fixture; in the environment, so that it reaches worker processes
 
 
@@ -87,6 +88,23 @@ def checked_aliases(aliases: Sequence[str]) -> tuple[str, ...]:
     if isinstance(aliases, str) or not all(isinstance(alias, str) for alias in aliases):
         raise TypeError("aliases must be a list of names")
     return tuple(aliases)
+
+
+def attempt_limit(own: int, of_queue: int) -> int:
+    """Returns the limit that the broker applies to a call. 0 means none, also in the arguments."""
+    if own and (not of_queue or of_queue in DEFAULT_LIMITS):
+        return own
+    return min(own or of_queue, of_queue)
+
+
+def refuse_capped_attempts(task: str, own: int | None, queue: str, settings: Mapping[str, Settings]) -> None:
+    """`settings` are those in the code, by queue. A limit that is no number is refused where it is sent."""
+    of_queue = str(settings.get(queue, {}).get("max_attempts"))
+    if isinstance(own, int) and of_queue.isdecimal() and attempt_limit(own, int(of_queue)) < own:
+        raise ValueError(
+            f"the task {task} has max_attempts={own}, but its queue {queue!r} allows only {of_queue}: "
+            "raise the queue's max_attempts, and give its other tasks a lower one"
+        )
 
 
 def with_defaults(settings: Settings, defaults: Settings) -> Settings:

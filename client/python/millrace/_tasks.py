@@ -34,6 +34,7 @@ from ._queues import (
     TaskFailed,
     checked_aliases,
     new_id,
+    refuse_capped_attempts,
     result_of,
     result_of_part,
 )
@@ -175,6 +176,7 @@ class Task[**P, R]:
     def __init__(self, app: Tasks, function: Callable[P, R], name: str, queue: str, options: PublishOptions) -> None:
         if unknown := options.keys() - PublishOptions.__optional_keys__:
             raise TypeError(f"unknown option: {', '.join(sorted(unknown))}")
+        refuse_capped_attempts(name, options.get("max_attempts"), queue, app._queues._settings)
         functools.update_wrapper(self, function, updated=())
         self.name = name
         self.queue = queue

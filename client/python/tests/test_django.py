@@ -176,7 +176,9 @@ def test_cancelling_a_flow_in_another_queue(tasks: Any) -> None:
 
 def test_attempts_of_a_task(tasks: Any) -> None:
     assert signals(finish(tasks.fail_once.enqueue())) == ["started RUNNING", "finished FAILED"]
-    result = finish(tasks.fail_once.using(max_attempts=3).enqueue())
+    with pytest.raises(ValueError, match="max_attempts=3, but its queue 'default' allows only 2"):
+        tasks.fail_once.using(max_attempts=3)
+    result = finish(tasks.fail_once.using(max_attempts=None, headers={"x-max-attempts": "3"}).enqueue())
     assert signals(result)[1::2] == ["finished READY", "finished FAILED"], "the queue allows two attempts"
 
 

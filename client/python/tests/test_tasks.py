@@ -70,6 +70,22 @@ def refuse() -> object:
     return millrace.Dead("returned")
 
 
+def test_the_attempts_of_a_task_hold_or_are_refused() -> None:
+    own = Tasks(prefix="attempts")
+
+    @own.task(max_attempts=22)
+    def fail() -> None:
+        raise millrace.RetryIn(0)
+
+    with working(own):
+        handle = fail.enqueue()
+        with pytest.raises(TaskFailed):
+            handle.result(60)
+    assert handle.status().attempts == 22
+    with pytest.raises(ValueError, match="max_attempts=2, but its queue 'once' allows only 1"):
+        add.using(queue="once", max_attempts=2)
+
+
 def test_a_returned_failure_fails_the_task() -> None:
     with working(app), pytest.raises(TaskFailed, match="rejected: returned"):
         refuse.enqueue().result(60)

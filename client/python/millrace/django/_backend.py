@@ -37,7 +37,7 @@ from .._errors import Dead, MillraceError
 from .._flows import Step
 from .._http import time_limit
 from .._outbox import Polling, row_of_call
-from .._queues import DEFAULTS, QUEUE, PublishOptions, Queues, TaskCall, new_id
+from .._queues import DEFAULTS, QUEUE, PublishOptions, Queues, TaskCall, new_id, refuse_capped_attempts
 from .._runner import check_handler
 from .._types import ID, Fields, Job, Outgoing, Published
 from ._commit import add_to_outbox, database_alias, find_in_outbox, open_transaction
@@ -153,6 +153,9 @@ class Backend(BaseTaskBackend):
         """Also registers the task: Django has no registry, but calls this from @task."""
         super().validate_task(task)
         check_handler(task.func)
+        if isinstance(task, Task):
+            queues = self.options.get("QUEUE_SETTINGS", {})
+            refuse_capped_attempts(task.module_path, task.max_attempts, task.queue_name, queues)
         register(task)
 
     def enqueue(self, task: tasks.Task[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Result:

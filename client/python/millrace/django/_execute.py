@@ -22,7 +22,7 @@ from .._errors import Dead, MillraceError, Release, Snooze, raise_if_failure
 from .._flows import Flow, refuse_steps_in
 from .._http import topic_path
 from .._outcome import set_reason, task_result
-from .._queues import QUEUE, TaskCall
+from .._queues import QUEUE, TaskCall, attempt_limit
 from .._runner import awaits_coroutine
 from .._tasks import running_job
 from .._threads import log
@@ -162,9 +162,6 @@ def _normalize(value: object) -> object:
         raise NotJSON(error) from error
 
 
-_DEFAULT_MAX_ATTEMPTS = 5  # the only limit of a queue that a job can raise
-
-
 def _is_last_attempt(backend: Backend, job: Job) -> bool:
     own_limit = job._number_header(ATTEMPTS_HEADER, MAX_ATTEMPTS)
     if own_limit and own_limit <= job.attempt:
@@ -173,6 +170,4 @@ def _is_last_attempt(backend: Backend, job: Job) -> bool:
         queue = get(backend._queues.client, topic_path(job.topic, "queues", QUEUE), {"partial": "true"})
     except MillraceError:
         return True  # a needless report of a failure does less harm than a missing one
-    queue_limit = int(queue["settings"]["max_attempts"])
-    is_raised = bool(own_limit) and queue_limit == _DEFAULT_MAX_ATTEMPTS
-    return not is_raised and 0 < queue_limit <= job.attempt
+    return 0 < attempt_limit(own_limit or 0, int(queue["settings"]["max_attempts"])) <= job.attempt
