@@ -12,7 +12,7 @@ from ._types import Key, Outgoing, Priority, Published, Status, from_json, timed
 from ._waiter import Asked, selector
 
 CALL_HEADER = "x-call"  # names the queue, which then attempts the job once and writes no dead letter
-CALL_MARK = "8ca1"  # in an ID: whoever knows it may read the job's outcome
+CALL_MARK = "-8ca1-"  # in an ID: whoever knows it may read the job's outcome
 DEFAULT_TIMEOUT = 30  # seconds
 WITHDRAW_TIMEOUT = 2  # seconds
 

@@ -46,7 +46,7 @@ TOMBSTONE: Final = _Tombstone.TOMBSTONE
 
 
 def timed_id(mark: str) -> str:
-    """Returns a UUID of version 8 as 32 hexadecimal digits. `mark` is its third group, which tells its purpose.
+    """Returns a UUID of version 8 in hexadecimal digits. `mark` is its third group, which tells its purpose.
 
     It has the time, so the broker finds it after id_window.
     """

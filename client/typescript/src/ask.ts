@@ -7,7 +7,7 @@ import { type Content, type Status, utf8 } from './message.js';
 /** Names the queue, which then attempts the job once and writes no dead letter. */
 export const CALL_HEADER = 'x-call';
 /** The third group of a call's ID. Whoever knows such an ID may read the job's outcome. */
-const CALL_MARK = '8ca1';
+const CALL_MARK = '-8ca1-';
 
 /** How to read an answer. A function gets the parsed JSON, and checks or converts it, as `parse` of a schema does. */
 export type Returns = 'bytes' | 'text' | 'json' | ((json: unknown) => unknown);
