@@ -14,17 +14,17 @@ import tempfile
 from typing import IO
 
 from . import _keeper_main
+from ._environment import Access
 from ._keeper_main import ROW, Row
 from ._threads import log
-from ._types import Fields
 
 
 class Keeper:
     """The worker's side. It is used under the worker's lock."""
 
-    def __init__(self, connection: Fields, queue_path: str, rows: int) -> None:
-        """`connection` is from `Access.portable`."""
-        self._settings = {"connection": connection, "queue_path": queue_path}
+    def __init__(self, access: Access, queue_path: str, rows: int) -> None:
+        self._access = access
+        self._queue_path = queue_path
         self._rows = rows
         self._started = False
         self._table: mmap.mmap | None = None
@@ -52,8 +52,8 @@ class Keeper:
     def close(self) -> None:
         self._started = True
         if self._process:
-            self._process.kill()
-            self._process.wait()
+            with contextlib.suppress(OSError), self._process:  # closes the pipe, and waits
+                self._process.kill()
         if self._table is not None:
             self._table.close()
             self._table = None
@@ -65,22 +65,29 @@ class Keeper:
                 file.truncate(self._rows * ROW.size)
                 self._table = mmap.mmap(file.fileno(), 0)
                 self._process = self._spawn(file)
-        except OSError as error:
+        except (OSError, RuntimeError) as error:  # such as a TLS context that does not list its authorities
             log.warning(
                 "a handler that holds the GIL may lose its job, because no process can extend leases: %s", error
             )
 
     def _spawn(self, table: IO[bytes]) -> subprocess.Popen[bytes]:
         # In a frozen or embedded program, sys.executable would start the application again.
-        if not os.path.basename(sys.executable or "").lower().startswith("python"):
+        is_python = os.path.basename(sys.executable or "").lower().startswith("python")
+        if not is_python or getattr(sys, "frozen", False):
             raise OSError(f"{sys.executable!r} is not a Python interpreter")
+        settings = {
+            "connection": self._access.portable(),  # only now, because a context may load an authority at its first use
+            "queue_path": self._queue_path,
+            "path": [os.path.dirname(os.path.dirname(__file__)), *map(str, sys.path)],
+            "worker": os.getpid(),
+        }
         command = [sys.executable, "-S", "-P", _keeper_main.__file__]
         # The standard streams are the files that every system passes on. Its own session keeps Ctrl-C away.
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=table, start_new_session=True)
         assert process.stdin
-        path = [os.path.dirname(os.path.dirname(__file__)), *map(str, sys.path)]
-        with contextlib.suppress(BrokenPipeError), process.stdin:  # the child has printed why it has ended
-            process.stdin.write(json.dumps({**self._settings, "path": path, "worker": os.getpid()}).encode())
+        with contextlib.suppress(BrokenPipeError):  # the child has printed why it has ended
+            process.stdin.write(json.dumps(settings).encode() + b"\n")
+            process.stdin.flush()  # it stays open, because its end ends the child
         return process
 
 

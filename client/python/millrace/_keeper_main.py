@@ -7,6 +7,7 @@ import os
 import signal
 import struct
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -32,11 +33,12 @@ class Row(NamedTuple):
     until: float  # after which it is no longer extended; 0 in a free row
     due: float  # when the worker is late with its extension
     visibility: float  # 0 in a row that was never used
+    running: bool  # its handler has not ended
     reclaim: bool
     receipt: bytes
 
 
-ROW = struct.Struct("=ddd?103p")
+ROW = struct.Struct("=ddd??102p")
 UNTIL = struct.Struct("=d")  # the start of a row
 
 
@@ -94,31 +96,31 @@ def _is_stopped(pid: int) -> bool:
         return False
 
 
-def _is_alive(worker: int) -> bool:
-    if sys.platform == "win32":  # where the ID of a parent outlives it
-        import _winapi
+def _exit_with_pipe() -> None:
+    """The pipe ends when the worker does, or when it runs another program under the same process ID."""
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(0)
 
-        try:
-            handle = _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, worker)
-        except OSError:
-            return False
-        running = _winapi.WaitForSingleObject(handle, 0) == _winapi.WAIT_TIMEOUT
-        _winapi.CloseHandle(handle)
-        return running
-    return os.getppid() == worker
+
+def _is_orphan(worker: int) -> bool:
+    """A fork of the worker keeps the pipe open. Windows has no fork, and the parent there may be a launcher."""
+    return sys.platform != "win32" and os.getppid() != worker
 
 
 def main() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd signals all processes, and the worker then drains
     table = mmap.mmap(sys.stdout.fileno(), 0, access=mmap.ACCESS_READ)
-    settings = json.load(sys.stdin)
+    settings = json.loads(sys.stdin.buffer.readline())
+    threading.Thread(target=_exit_with_pipe, daemon=True).start()
     sys.path[:] = settings["path"]
     extender = None
-    while _is_alive(settings["worker"]):
+    while not _is_orphan(settings["worker"]):
         rows = list(_rows(table))
         now = time.monotonic()
         late = [row for row in rows if row.due <= now < row.until]
-        if late and not _is_stopped(settings["worker"]):
+        # Once all handlers have outlasted their timeouts, the outcomes of other jobs may never be sent.
+        is_busy = any(row.running and now < row.until for row in rows)
+        if late and is_busy and not _is_stopped(settings["worker"]):
             extender = extender or _Extender(settings)
             extender.extend(late)
         time.sleep(min(MAX_PAUSE, min((row.visibility for row in rows), default=1) / 10))

@@ -201,7 +201,7 @@ class Worker:
     def start(self, access: Access, on_end: Callback) -> None:
         if self._runner.shares_gil and self._options.extend_for:
             # The next jobs can arrive before all settlements of the last ones are final.
-            self._keeper = Keeper(access.portable(), self._path, rows=2 * self._slots)
+            self._keeper = Keeper(access, self._path, rows=2 * self._slots)
 
         def run() -> None:
             self._guard(self._supervise)
@@ -336,7 +336,8 @@ class Worker:
             until = min(until, (lease.run.started or time.monotonic()) + lease.timeout)
         if until and (lease in self._running or lease in self._unsettled):
             due = lease.renewed_at + lease.visibility / 2
-            self._keeper.note(lease, Row(until, due, lease.visibility, lease.reclaim, lease.receipt.encode()))
+            row = Row(until, due, lease.visibility, not lease.decided, lease.reclaim, lease.receipt.encode())
+            self._keeper.note(lease, row)
         else:
             self._keeper.forget(lease)
 

@@ -8,6 +8,7 @@ import json
 import logging
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -399,6 +400,48 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         self.client.ensure_queue(self.topic, "q", visibility=2)
         self.client.work(self.topic, "q", self.hold_the_gil(4), stop=self.stop, timeout=0.5)
         self.assertIn("lease lost", self.client.wait(self.topic, "q", self.job).error or "")
+
+    def test_held_gil_keeps_no_other_lease_beyond_the_timeout(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=8)
+        self.client.publish(self.topic, "blocks")
+        settling, blocked = threading.Event(), threading.Event()
+
+        def handler(job: Job) -> None:
+            if job.text() == "blocks":
+                settling.wait(60)
+                self.hold_the_gil(10)(job)
+                blocked.set()
+
+        def delayed(transport: Any, path: str, items: list[Item], *rest: Any) -> object:
+            settling.set()
+            blocked.wait(60)
+            return settle(transport, path, items, *rest)
+
+        with mock.patch("millrace._worker.settle", delayed):
+            self.client.work(self.topic, "q", handler, stop=self.stop, concurrency=2, timeout=0.5)
+        self.assertIn("lease lost", self.client.status(self.topic, "q", self.job).error or "")
+
+    def test_worker_that_runs_another_program_keeps_no_lease(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=2)
+        successor = f"from millrace import *; Client().wait({self.topic!r}, 'q', {self.job!r}, timeout=30)"
+        program = f"""
+import sys
+millrace.Client().work(topic, "q", lambda _: os.execv(sys.executable, [sys.executable, "-c", {successor!r}]))
+"""
+        self.assertEqual(self.run_program(program), 0)
+        self.assertEqual(self.state(), ("dead", 1))
+
+    def test_tls_context_that_lists_no_authorities(self) -> None:
+        tls = ssl.create_default_context()
+        unlisted = mock.patch.object(tls, "get_ca_certs", side_effect=NotImplementedError)  # as in truststore
+        with unlisted, Client(ssl=tls) as client:
+            client.work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
+        self.assertEqual(self.state(), ("acked", 1))
+
+    def test_frozen_program_is_not_started_again(self) -> None:
+        with mock.patch("sys.frozen", True, create=True), mock.patch("subprocess.Popen") as start:
+            self.client.work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
+        start.assert_not_called()
 
     def test_blocked_event_loop_keeps_its_lease(self) -> None:
         proxy = self.enterContext(Proxy())

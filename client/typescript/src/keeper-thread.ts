@@ -12,6 +12,8 @@ export interface Row {
   due: number;
   /** 0 in a row that was never used. */
   visibilityMs: number;
+  /** Its handler has started, and has no outcome yet. */
+  running: boolean;
   reclaim: boolean;
   receipt: string;
 }
@@ -51,6 +53,7 @@ export async function keepLeases(): Promise<void> {
         until: bytes.readDoubleLE(at + layout.until),
         due: bytes.readDoubleLE(at + layout.due),
         visibilityMs,
+        running: bytes[at + layout.running] === 1,
         reclaim: bytes[at + layout.reclaim] === 1,
         receipt: bytes.toString('latin1', at + layout.receipt, receiptEnd),
       };
@@ -85,7 +88,10 @@ export async function keepLeases(): Promise<void> {
     const visibilityMs = bytes.readDoubleLE(layout.visibilityMs); // the first row was used before the thread began
     await new Promise(resolve => setTimeout(resolve, Math.min(visibilityMs / 10, MAX_PAUSE_MS)));
     const time = now();
-    const late = [...rows()].filter(({ due, until }) => due <= time && time < until);
+    const kept = [...rows()].filter(({ until }) => time < until);
+    // Once all handlers have outlasted their timeouts, the other jobs may never be started or settled.
+    const isBusy = kept.some(({ running }) => running);
+    const late = isBusy ? kept.filter(({ due }) => due <= time) : [];
     dueAgain = new Map(late.map(({ receipt }) => [receipt, dueAgain.get(receipt) ?? time]));
     const unextended = late.filter(({ receipt }) => (dueAgain.get(receipt) ?? time) <= time);
     try {

@@ -8,7 +8,7 @@ import { Worker as Thread } from 'node:worker_threads';
 import type { Transport } from './http.js';
 import { keepLeases, type KeeperData, type Row } from './keeper-thread.js';
 
-const LAYOUT: KeeperData['layout'] = { rowBytes: 128, until: 0, due: 8, visibilityMs: 16, reclaim: 24, receiptLength: 25, receipt: 26 };
+const LAYOUT: KeeperData['layout'] = { rowBytes: 128, until: 0, due: 8, visibilityMs: 16, running: 24, reclaim: 25, receiptLength: 26, receipt: 27 };
 
 export class Keeper {
   readonly #table: Buffer<SharedArrayBuffer>;
@@ -32,6 +32,7 @@ export class Keeper {
       this.#used.set(lease, at);
       this.#table[at + LAYOUT.receiptLength] = this.#table.write(row.receipt, at + LAYOUT.receipt, LAYOUT.rowBytes - LAYOUT.receipt, 'latin1');
     }
+    this.#table[at + LAYOUT.running] = Number(row.running);
     this.#table[at + LAYOUT.reclaim] = Number(row.reclaim);
     this.#table.writeDoubleLE(row.visibilityMs, at + LAYOUT.visibilityMs);
     this.#table.writeDoubleLE(row.due, at + LAYOUT.due);

@@ -87,8 +87,8 @@ export class Lease implements Holder {
   #extendUntil = 0;
   /** When the request was sent that last gave the lease its length. */
   #confirmedAt = 0;
-  /** When the timeout of its handler ends. */
-  #timesOutAt = Infinity;
+  /** When the timeout of its handler ends. Not set until that starts. */
+  #timesOutAt?: number;
   #settled = false;
   #concluded = false;
   /** A limit has refused its settlement, which is not concluded yet. */
@@ -155,7 +155,7 @@ export class Lease implements Holder {
   /** Stops the job's timeout, and keeps its lease until its set starts. */
   waitForSet(): void {
     clearTimeout(this.#timeout);
-    this.#timesOutAt = Infinity;
+    this.#timesOutAt = undefined;
     this.#keepFor(Infinity);
     this.#onCancelInSet = () => undefined; // mayStart then leaves it out
   }
@@ -240,15 +240,16 @@ export class Lease implements Holder {
       return;
     }
     // A handler that outlasts its timeout loses its job, although nothing can stop it.
-    const until = this.#settled ? this.keepUntil : Math.min(this.keepUntil, this.#timesOutAt);
+    const timesOutAt = this.#settled ? undefined : this.#timesOutAt;
+    const until = Math.min(this.keepUntil, timesOutAt ?? Infinity);
+    const running = timesOutAt !== undefined;
     const { visibilityMs, reclaim, delivery: { receipt } } = this;
-    keeper?.note(this, { until, due: this.#confirmedAt + visibilityMs / 2, visibilityMs, reclaim, receipt });
+    keeper?.note(this, { until, due: this.#confirmedAt + visibilityMs / 2, visibilityMs, running, reclaim, receipt });
   }
 
   #startTimeout(ms: number): void {
-    if (ms === 0) return;
-    this.#timeout = setTimeout(() => this.#timeOut(ms), ms);
-    this.#timesOutAt = performance.now() + ms;
+    if (ms > 0) this.#timeout = setTimeout(() => this.#timeOut(ms), ms);
+    this.#timesOutAt = performance.now() + (ms || Infinity);
     this.#tellKeeper();
   }
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { constants } from 'node:buffer';
-import { spawn } from 'node:child_process';
+import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -302,6 +302,25 @@ await test('a blocked event loop keeps its leases, but not beyond the timeout', 
   };
   assert.deepEqual(await block('blocked', 6000, 0), ['acked', 'acked']);
   assert.match((await block('blocked-too-long', 2000, 500))[0] ?? '', /lease lost/);
+});
+
+await test('a handler that blocks beyond its timeout keeps no other lease', async () => {
+  await client.ensureQueue('stuck', 'q', { visibility: 2000, max_attempts: 0, backoff_min: 600_000, backoff_max: 600_000 });
+  const [, unstarted] = await client.publishMany('stuck', [{ value: 'blocks', key: 'k' }, { value: 'waits', key: 'k' }]);
+  const awaitExpiry = `
+    const client = new (require('millrace-client').Client)();
+    const leased = async () => (await client.status('stuck', 'q', ${JSON.stringify(unstarted)})).state === 'leased';
+    (async () => {
+      while (await leased()) await new Promise(resolve => setTimeout(resolve, 100));
+      process.exit();
+    })();`;
+  const stop = new AbortController();
+  let exitCode: number | null = null;
+  await client.work('stuck', 'q', () => {
+    stop.abort();
+    exitCode = spawnSync(process.execPath, ['--input-type=commonjs', '-e', awaitExpiry], { timeout: 30_000 }).status;
+  }, { concurrency: 2, timeoutMs: 500, signal: stop.signal });
+  assert.equal(exitCode, 0);
 });
 
 await test('a call is typed, needs no right to read, and ends with its caller', async () => {
