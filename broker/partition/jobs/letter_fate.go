@@ -96,6 +96,9 @@ func (x *Finder) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, 
 // awaitCopies waits until the messages of the transaction at an index are stored. Before that, the search for a copy
 // would find none, or that of another job with the same content.
 func (x *Finder) awaitCopies(ctx context.Context, index uint64) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	frames := x.log.Storage.FrameReader()
 	defer frames.Close()
 	f, err := frames.Read(index)

@@ -55,13 +55,13 @@ func ScanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func
 	found, left := false, [2]int{SearchBytes / 2, SearchBytes / 2}
 	for step := range widening(Range{log.Start(), log.Visible().Offset}, center) {
 		for i, side := range step {
-			if left[i] <= 0 {
+			if left[i] <= 0 || ctx.Err() != nil {
 				continue
 			}
 			err := ScanRecordsWhile(log, side, func(r *protocol.Record) bool {
 				found = match(r) || found
 				left[i] -= SearchCost(r)
-				return left[i] > 0
+				return left[i] > 0 && ctx.Err() == nil
 			})
 			if err != nil {
 				return err
@@ -86,7 +86,7 @@ func ScanNewestRecords(ctx context.Context, log *storage.Log, offsets Range, mat
 	for step := range widening(Range{min(offsets.From, offsets.To), offsets.To}, offsets.To) {
 		err := ScanRecordsWhile(log, step[0], func(r *protocol.Record) bool {
 			left -= SearchCost(r)
-			goOn = !match(r) && left > 0
+			goOn = !match(r) && left > 0 && ctx.Err() == nil
 			return goOn
 		})
 		if err := cmp.Or(err, ctx.Err()); err != nil || !goOn {

@@ -1,12 +1,14 @@
 package logread_test
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/log/logindex"
 	"github.com/millrace-mq/millrace/broker/partition/log/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -66,4 +68,37 @@ func TestEachSideOfASearchHasHalfOfItsLimit(t *testing.T) {
 		return false
 	}))
 	require.Equal(t, want, frames)
+}
+
+func TestASearchReadsNothingMoreOnceItsContextEnds(t *testing.T) {
+	const messages, readsBeforeEnd = 100, 20
+	log := logOf(t, make([]int, messages)...)
+	for name, search := range map[string]func(context.Context, func(*protocol.Record) bool) error{
+		"near": func(ctx context.Context, match func(*protocol.Record) bool) error {
+			return logread.ScanRecordsNear(ctx, log, timeOf(messages/2), match)
+		},
+		"newest": func(ctx context.Context, match func(*protocol.Record) bool) error {
+			return logread.ScanNewestRecords(ctx, log, logread.Range{To: messages}, match)
+		},
+	} {
+		ctx, cancel := context.WithCancel(t.Context())
+		reads := 0
+		err := search(ctx, func(*protocol.Record) bool {
+			if reads++; reads == readsBeforeEnd {
+				cancel()
+			}
+			return false
+		})
+		cancel()
+		require.ErrorIs(t, err, context.Canceled, name)
+		require.Equal(t, readsBeforeEnd, reads, name)
+	}
+}
+
+func TestAScanOfRangesDoesNotBeginOnceItsContextHasEnded(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	all := logindex.Range{First: 1, Last: 1}
+	_, err := logread.ScanRanges(ctx, logOf(t, 0), []logindex.Range{all}, all, func(protocol.Frame) (bool, error) { return true, nil })
+	require.ErrorIs(t, err, context.Canceled)
 }
