@@ -113,7 +113,24 @@ func (w *jobs) publish(rng *rand.Rand, producer int, style jobStyle, key int) {
 	}
 }
 
-// newJob returns nil if the run has enough jobs.
+// isKeyFull reports whether the jobs of a key need half of the drain's time at a queue's key_rate. The other half is for
+// their retries. A patient run has no limit on its jobs. The caller holds w.mu.
+func (w *jobs) isKeyFull(key string) bool {
+	if w.patient {
+		return false
+	}
+	jobsOfKey := 0
+	for _, j := range w.sent {
+		if j.Key == key {
+			jobsOfKey++
+		}
+	}
+	return slices.ContainsFunc(w.queues, func(q *jobQueue) bool {
+		return q.KeyRatePerSecond > 0 && float64(jobsOfKey) >= q.KeyRatePerSecond*Patience.Seconds()/2
+	})
+}
+
+// newJob returns nil if the run or the key has enough jobs.
 func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *sentJob {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -126,6 +143,9 @@ func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *se
 	m.Value = []byte(strconv.Itoa(p.Number) + " " + strings.Repeat("x", rng.IntN(style.padding+1)))
 	if !style.keyless || rng.IntN(4) > 0 {
 		p.Key = fmt.Sprint("k", key)
+		if w.isKeyFull(p.Key) {
+			return nil
+		}
 		m.Key = []byte(p.Key)
 	}
 	if style.priorities {
