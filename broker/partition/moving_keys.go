@@ -162,6 +162,17 @@ func (p *Core) publishedSince(since int64) bool {
 	return err == nil && first < p.log.Visible().Offset && !p.log.ClockAhead()
 }
 
+// keyMovedSince reports whether the topic has gained partitions since a time, in ns since 1970, and has sent a key to
+// another partition than this one before or after its last growth.
+func (p *Core) keyMovedSince(key []byte, since int64) bool {
+	s := p.topic.Settings()
+	if s.GrownAt <= since {
+		return false
+	}
+	isElsewhere := func(partitions int) bool { return s.KeyHash.Partition(key, uint32(partitions)) != p.number }
+	return isElsewhere(s.Partitions) || s.GrownFrom != 0 && isElsewhere(s.GrownFrom)
+}
+
 // keyMapping is the settings of a topic that decide the partition of a key.
 type keyMapping struct {
 	partitions int

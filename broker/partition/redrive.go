@@ -97,6 +97,7 @@ func (h *queueHandle) currentRedriveSearch() (*redrives.Search, error) {
 			q.search = redrives.NewSearch(q.part.partLog.AsTarget(), q.machine.Start(), offsets, q.part.tracker.Aborted)
 			q.search.Generation = q.generation
 			q.search.FilterRecords = h.filterRecords
+			q.search.KeyMoved = h.part.keyMovedSince
 		}
 	}
 	return q.search, nil

@@ -18,7 +18,7 @@ const ReasonMayBeOutdated = "the key may have had a newer job, of which the queu
 // RedriveVerdict is what a search of the log has found out about a redriven message. With the zero value, it may run.
 type RedriveVerdict struct {
 	ReplacedBy    uint64 // the offset of the message that has replaced its original; 0 = none was found
-	MayBeOutdated bool   // messages that were published after its original are removed, or precede the queue
+	MayBeOutdated bool   // messages that were published after its original are removed, precede the queue, or may be elsewhere
 }
 
 // awaitCheck makes the key of a waiting message wait for CheckedRedrive.

@@ -100,3 +100,27 @@ func TestARedriveUnderLatestIsRefusedIfARemovedQueueHadANewerJob(t *testing.T) {
 		require.EqualValues(s, 1, s.waitingLetters())
 	})
 }
+
+func TestARedriveUnderLatestIsRefusedIfItsKeyHasMoved(t *testing.T) {
+	keyIn := func(partition uint32) string {
+		for key := "k"; ; key += "k" {
+			if protocol.KeyHashMurmur2.Partition([]byte(key), 2) == partition {
+				return key
+			}
+		}
+	}
+	onFlowSite(t, 1, client.Latest(), func(s flowSite) {
+		for partition, value := range []string{"stays", "moves"} {
+			s.enqueue("a", stepWithKey(value, keyIn(uint32(partition))))
+			s.take("a", value, dying)
+		}
+		testenv.Sleep(10 * time.Second)
+		settings, err := client.TopicSettings(client.TopicPartitions(2))
+		require.NoError(s, err)
+		_, err = s.cl.AlterTopic(s.Context(), "a", settings)
+		require.NoError(s, err)
+		s.redriveAll()
+		require.Equal(s, []string{"stays"}, s.drain("a"))
+		require.EqualValues(s, 1, s.waitingLetters())
+	})
+}

@@ -3,7 +3,8 @@
 // In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
 // forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
 // recognizes by key and value. The search runs with the backfills, without a lock, and only those keys wait for it.
-// If retention has removed some of the jobs in between, the search cannot decide, and says so.
+// If retention has removed some of the jobs in between, or the key has moved to another partition, the search cannot
+// decide, and says so.
 // A step is as old as its flow, so the search for a redriven step goes back to when that began.
 package redrives
 
@@ -44,6 +45,8 @@ type Search struct {
 	FilterRecords func(from, end uint64) ([]protocol.FilterRecord, error)
 	// Generation is that of the queue. A job that is addressed to another one replaces none.
 	Generation uint32
+	// KeyMoved reports whether another partition may have had a key's jobs since a time, in ns since 1970. It may be nil.
+	KeyMoved func(key []byte, since int64) bool
 
 	queueStart uint64 // nor does a job before this offset
 	end        uint64 // the offsets before it are still to be read
@@ -67,6 +70,7 @@ type keyedJob struct {
 	addressed  bool   // it is meant for this queue only, so a redriven one has died here
 	outside    bool   // it has not entered the queue, but may be the original of a job that died in another
 	early      bool   // it is outside only because it precedes the queue, so a removed one of that name may have run it
+	moved      bool   // later jobs of its key may be in another partition
 }
 
 // redrivenJob is a job for which a search runs.
@@ -76,7 +80,7 @@ type redrivenJob struct {
 	newestStep keyedJob // the same among steps, which newest leaves out until the search ends
 
 	original  uint64 // its offset; 0 if it was not found
-	undecided bool   // another job of the key was seen, of which the search cannot tell whether it has replaced this one
+	undecided bool   // the search cannot tell whether another job of the key has replaced this one
 }
 
 // compareWith is given the earlier jobs of r's key, newest first, and keeps in r.newest the one that replaces r. It
@@ -101,6 +105,7 @@ func (r *redrivenJob) compareWith(job keyedJob) (decided bool) {
 	// The job has the same value as r, so it is r's original.
 	case sameValue:
 		decided, r.original = true, job.offset
+		r.undecided = r.undecided || job.moved
 		if r.newest.published < job.published { // a delayed job replaces none that was published after it
 			r.newest = keyedJob{}
 		}
@@ -265,7 +270,7 @@ func (s *Search) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jo
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
 				origin: c.Origin(s.here, &record), headers: maphash.Bytes(keySeed, own),
 				addressed: c.Addressee != 0 && !forAnother, outside: forAnother || offset < s.queueStart,
-				early: c.Addressee == 0 && offset < s.queueStart})
+				early: c.Addressee == 0 && offset < s.queueStart, moved: s.KeyMoved != nil && s.KeyMoved(record.Key, c.Appended)})
 		}
 	}
 	return jobs, c.Bytes, nil
