@@ -2,8 +2,10 @@ package partition
 
 import (
 	"context"
+	"errors"
 	"math"
 	"slices"
+	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/diagnosis/activity"
@@ -224,6 +226,27 @@ func (p letterHost) FirstOpen() uint64 {
 		return q.machine.Floor()
 	}
 	return 0
+}
+
+// Replace ends waiting dead letters as replaced by newer ones. It does not wait for the commit, because a letter that
+// returns can only repeat its job.
+func (p letterHost) Replace(ctx context.Context, list []letters.Replacement) error {
+	opened := p.openQueue(ctx, named(settingrules.DeadLetterQueue), toChange(protocol.NoStop))
+	q, err := opened.lockForAction(ctx, protocol.OpMessagePurge)
+	if errors.Is(err, protocol.UnknownSubscription) { // so no letter waits
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	st := q.state
+	for _, r := range list {
+		q.machine.Discard(r.Earlier, jobwire.ReasonSuperseded+strconv.FormatUint(r.By, 10), st.now, &st.record)
+	}
+	_, ready, err := st.appendSettled(q)
+	st.unlock(q)
+	q.refresh(ready)
+	return err
 }
 
 // Store appends dead letters to this partition and starts the flush. They bypass the checks of a publish, such as the

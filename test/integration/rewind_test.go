@@ -248,6 +248,30 @@ func TestAReplayedJobThatDiesAgainGetsOneNewLetter(t *testing.T) {
 	})
 }
 
+func TestARedriveRunsAJobOnceThatHasAlsoDiedInAReplay(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		onFlowSite(t, nodes, client.Prefetch(1), func(s flowSite) {
+			s.enqueue("a", step("twin"))
+			s.enqueue("a", step("twin"))
+			s.enqueue("b", step("twin"))
+			s.take("b", "twin", dying)
+			for _, endOfSecond := range []client.Handler{dying, succeeding} {
+				s.take("a", "twin", dying)
+				s.take("a", "twin", endOfSecond)
+				testenv.Sleep(time.Second)
+				require.EqualValues(s, 3, s.waitingLetters(), "one for each job")
+				_, err := s.cl.RewindQueue(s.Context(), client.Rewind{Topic: "a", Queue: "q"})
+				require.NoError(s, err)
+			}
+			s.take("a", "twin", dying)
+			s.take("a", "twin", dying)
+			s.redriveAll()
+			require.Equal(s, []string{"twin", "twin"}, s.drain("a"))
+			require.Equal(s, []string{"twin"}, s.drain("b"))
+		})
+	}
+}
+
 func TestReplayedHistoryDoesNotCountTowardMaxBacklog(t *testing.T) {
 	const limit = 5
 	replays := map[string]func(*chunkSite){

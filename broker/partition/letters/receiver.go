@@ -18,6 +18,8 @@ type ReceiverHost interface {
 	Settled(offset uint64) bool
 	// FirstOpen returns an offset before which all letters have been redriven or dropped.
 	FirstOpen() uint64
+	// Replace removes earlier letters if they are waiting.
+	Replace(ctx context.Context, list []Replacement) error
 	// Store appends letters and starts their flush. It may use the disk's reserve.
 	Store(run protocol.Run) (storage.End, error)
 }
@@ -49,6 +51,10 @@ type LetterQuery struct {
 
 	// OrLater also finds one letter of a message after the last of Offsets, if there is one. It needs metadata level 10.
 	OrLater bool `json:",omitempty"`
+
+	// ReplayedFrom is when the oldest of the messages was published, in ns since 1970, if a rewind has followed. Otherwise
+	// it is 0. Append then lets their new letters replace the earlier ones.
+	ReplayedFrom int64 `json:",omitempty"`
 
 	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
 	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
@@ -162,7 +168,10 @@ func (r *Receiver) Append(ctx context.Context, q *LetterQuery, frames []byte) (a
 		return false, err
 	}
 	boundary.Reached("dead-letter-appended")
-	return true, nil
+	if q.ReplayedFrom == 0 {
+		return true, nil
+	}
+	return true, r.replaceEarlier(ctx, q, logread.Range{From: end.Offset - run.Records, To: end.Offset})
 }
 
 // appendOnce appends the letters unless one of them is already stored. Only a cluster needs the search, because only

@@ -198,7 +198,9 @@ func (s *queueSender) send(ctx context.Context, dying []queue.Dying, search bool
 		return nil, err
 	}
 	if len(frames) > 0 {
-		appended, err := s.to.Append(ctx, target, &LetterQuery{Source: s.source, Offsets: offsetsOf(missing[:n]), From: end}, frames)
+		offsets := offsetsOf(missing[:n])
+		query := LetterQuery{Source: s.source, Offsets: offsets, From: end, ReplayedFrom: s.replayedFrom(offsets)}
+		appended, err := s.to.Append(ctx, target, &query, frames)
 		if err != nil || !appended {
 			return nil, err
 		}
