@@ -34,8 +34,13 @@ func TestAServiceRedrivesItsOwnLettersWithFewRights(t *testing.T) {
 		allow(access.ResourceGroup, client.DeadLetterSubscription, protocol.RightRead, protocol.RightDescribe)
 		service := s.as("service", password)
 
-		_, err = s.admin.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "mine", Match: "type=none"})
-		require.NoError(t, err)
+		filter := func(match string) {
+			_, err := s.admin.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "mine", Match: match})
+			require.NoError(t, err)
+		}
+		filter("type=none")
+		service.do("POST /v1/topics/mine.dlq/dead-letters/redrive", `{"queue":"mine"}`).problem(400, "BAD_REQUEST", "excludes a redriven job")
+		filter(protocol.NoFilter)
 		service.ok("POST /v1/topics/mine.dlq/dead-letters/redrive", `{"queue":"mine"}`).has("moved", "1")
 		const mine = "POST /v1/topics/t/queues/mine"
 		root.ok(mine+"/dead", root.ok(mine+"/receive").receipts())
@@ -53,12 +58,12 @@ func TestAServiceRedrivesItsOwnLettersWithFewRights(t *testing.T) {
 		// The queue's own route needs no right on t.dlq either.
 		root.ok(mine+"/dead", root.ok(mine+"/receive").receipts())
 		testenv.Sleep(time.Second)
+		filter("type=none")
 		allow(access.ResourceGroup, "mine", protocol.RightDescribe)
 		service.ok(mine+"/redrive", `{"contains":"no such text"}`).has("selected", "0")
 		service.ok(mine+"/redrive", `{"preview":true}`).has("selected", "1").has("moved", "0")
 		service.do(mine+"/redrive", `{}`).problem(400, "BAD_REQUEST", "excludes this job") // it can now read the filter
-		_, err = s.admin.AlterSubscription(ctx, "t", protocol.SubscriptionSpec{Name: "mine", Match: protocol.NoFilter})
-		require.NoError(t, err)
+		filter(protocol.NoFilter)
 		service.ok(mine+"/redrive", `{}`).has("moved", "1")
 		root.do("POST /v1/topics/t/queues/mistyped/redrive", `{}`).problem(404, "UNKNOWN_SUBSCRIPTION", "mistyped")
 	})

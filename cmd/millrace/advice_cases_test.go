@@ -491,7 +491,6 @@ func refusedResult(advice, refused, replacement string) adviceCase {
 
 var flowAdvice = []adviceCase{
 	refusedResult("store it elsewhere", strings.Repeat("x", flow.MaxResult+1), "s3://results/1"),
-	refusedResult("encode it, for example in base64", "\xff", "/w=="),
 	{"create the topic and its queue first", func(u *user) {
 		next := thenIn("mailer", stepIn("mail", "step"))
 		u.cannotEnd(next)

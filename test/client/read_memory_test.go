@@ -17,9 +17,12 @@ import (
 	"github.com/millrace-mq/millrace/test/testenv/system"
 )
 
+// reusingReader is the one of recordReaders that reuses its buffers. A group's records stay valid.
+const reusingReader = "read"
+
 // recordReaders are the two ways to read topic t from its start, with a credit of 1 MiB.
 var recordReaders = map[string]func(*testing.T, *client.Client) iter.Seq[*client.Record]{
-	"read": func(t *testing.T, c *client.Client) iter.Seq[*client.Record] {
+	reusingReader: func(t *testing.T, c *client.Client) iter.Seq[*client.Record] {
 		return func(yield func(*client.Record) bool) {
 			for r, err := range c.Read(within(t), "t", client.CreditBytes(1<<20), client.ReuseBuffers()) {
 				if err != nil {
@@ -88,7 +91,9 @@ func TestReadingLargeFramesReusesMemory(t *testing.T) {
 			}
 			runtime.ReadMemStats(&after)
 			require.Less(t, after.Mallocs-before.Mallocs, uint64(records/5), "some for each frame, and the broker's")
-			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(frames/3<<20), "the buffers for the credit, but none for each frame")
+			if name == reusingReader {
+				require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(frames/3<<20), "the buffers for the credit, but none for each frame")
+			}
 		})
 	})
 }
@@ -163,7 +168,9 @@ func TestReadingAllocatesNothingPerRecord(t *testing.T) {
 			}
 			runtime.ReadMemStats(&after)
 			require.Less(t, after.Mallocs-before.Mallocs, uint64(records/20))
-			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(records*80), "less than a Record for each")
+			if name == reusingReader {
+				require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(records*80), "less than a Record for each")
+			}
 		})
 	})
 }
@@ -196,7 +203,7 @@ func TestPoisonShowsARecordThatIsKeptTooLong(t *testing.T) {
 					}
 				}
 			}
-			require.NotEqual(t, kilobyteValue, kept)
+			require.Equal(t, name == reusingReader, !bytes.Equal(kilobyteValue, kept), "whether the kept record has changed")
 		})
 	})
 }

@@ -133,7 +133,7 @@ func TestAHighRateHolds(t *testing.T) {
 		t.Skip("it needs thousands of jobs")
 	}
 	onManyPartitions(t, func(t *testing.T, c *client.Client) {
-		publishTo(t, c, 6, 8, 2000)
+		publishTo(t, c, 6, 8, 2500)
 		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(5000, time.Second)), 32, nil)
 		testenv.Sleep(200 * time.Millisecond)
 		require.LessOrEqual(t, started.Swap(0), int64(3750+1000+1))

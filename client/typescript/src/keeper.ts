@@ -70,7 +70,7 @@ export class Keeper {
     const source = `const __name = f => f; (${String(keepLeases)})()`;
     try {
       // The program's own flags would load its hooks again.
-      this.#thread = new Thread(source, { eval: true, workerData, execArgv: [], env: {}, name: 'millrace leases' });
+      this.#thread = new Thread(source, { eval: true, workerData, execArgv: [], env: {}, name: 'millrace-leases' });
       this.#thread.on('message', warn).on('error', warn).unref();
     } catch (error) {
       warn(error);

@@ -21,8 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// recording is relative to the packages beside this one.
-const recording = "../acltest/testdata/kafka.txt"
+// recording is relative to a package two levels below the gateway's module.
+const recording = "../../test/acltest/testdata/kafka.txt"
 
 // Record stores Kafka's result of Run.
 func Record(t *testing.T, lines []string) {
