@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
 // AttemptLimits returns a message's own limit on attempts, or 0 if it has none; see Config.AttemptLimit. It is
@@ -51,15 +52,34 @@ const (
 	taskMaxAttempts = 20
 )
 
+// purpose is what a queue holds, as far as that changes its limit on attempts.
+type purpose uint8
+
+const (
+	forJobs        purpose = iota
+	forTasks               // its default limit is taskMaxAttempts
+	forDeadLetters         // they have nowhere else to go, so no limit applies
+)
+
+func purposeOf(topic string, spec *protocol.SubscriptionSpec) purpose {
+	switch {
+	case settingrules.IsLastStop(topic, spec):
+		return forDeadLetters
+	case spec.Name == taskQueue:
+		return forTasks
+	}
+	return forJobs
+}
+
 // AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
 //
 // A publisher does not know every queue of its topic, so a message can lower a limit that a queue has chosen, but not
 // raise it. Stored settings do not show whether the default was named, so a default counts as no choice.
 func (c *Config) AttemptLimit(own uint16) uint16 {
 	neverSkips := c.Ordered && c.MaxAttempts == 0
-	isDefault := c.MaxAttempts == defaultMaxAttempts || c.ForTasks && c.MaxAttempts == taskMaxAttempts
+	isDefault := c.MaxAttempts == defaultMaxAttempts || c.purpose == forTasks && c.MaxAttempts == taskMaxAttempts
 	switch {
-	case own == 0, neverSkips, c.LastStop:
+	case own == 0, neverSkips, c.purpose == forDeadLetters:
 		return c.MaxAttempts
 	case c.MaxAttempts == 0, isDefault:
 		return own

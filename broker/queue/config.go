@@ -22,8 +22,7 @@ type Config struct {
 	DeadLetters      bool   // dead messages stay dying until their dead letter is durable
 	DeadExpired      bool   // expired messages are dead-lettered
 	Paused           bool   // nothing is leased
-	LastStop         bool   // it holds dead letters that have nowhere to go, so no limit on attempts applies
-	ForTasks         bool   // it has the name of a task queue, whose default MaxAttempts differs
+	purpose          purpose
 
 	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 
@@ -38,8 +37,8 @@ type Config struct {
 func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 	s := spec.Settings
 	deadLetters := spec.DeadLetter != protocol.NoDeadLetter
-	lastStop := settingrules.IsLastStop(topic, spec)
-	if lastStop {
+	purpose := purposeOf(topic, spec)
+	if purpose == forDeadLetters {
 		s = withoutAttemptLimit(s)
 	}
 	ms := func(id protocol.SettingID) int64 { return int64(s.Get(id)) * int64(time.Millisecond) }
@@ -51,7 +50,7 @@ func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
 		KeyInFlight: int32(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
-		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, LastStop: lastStop, ForTasks: spec.Name == taskQueue,
+		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0, purpose: purpose,
 		KeyInterval: intervalOf(s.Get(protocol.SettingKeyRate)),
 	}
 }
