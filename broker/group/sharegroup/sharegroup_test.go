@@ -67,6 +67,7 @@ func TestAnInterruptedResetIsCompletedAfterARestart(t *testing.T) {
 	r, err := join(t, s, "jobs")
 	require.NoError(t, err)
 	require.Len(t, r.Sharing.Topics, 1)
+	before.Spec.From = settingrules.NamedStart(protocol.Start) // a reset names its start
 	require.Equal(t, before.Spec, queueOf(t, s).Spec)
 	require.Zero(t, queueOf(t, s).Partitions[0].Start)
 	require.Empty(t, s.list(caller{}, &kafkawire.ShareRequest{Stored: true}).Groups)
