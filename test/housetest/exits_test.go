@@ -48,9 +48,10 @@ var exitCallers = map[string][]string{
 	// A confirmed removal.
 	"Cancel":      {"operator.go", "flows/cancel.go"},
 	"CancelRange": {"flows/cancel.go"},
-	"Discard":     {"operator.go", "flows/callbacks.go"}, // which publishes the callback again later
-	"PurgeDying":  {"filters_backlog.go"},
-	"Purge":       {"purge.go"},
+	// The second file publishes the callback again later. The third replaces a dead letter by a newer one of its job.
+	"Discard":    {"operator.go", "flows/callbacks.go", "letters.go"},
+	"PurgeDying": {"filters_backlog.go"},
+	"Purge":      {"purge.go"},
 	// The queue owes the message no run. Skip is not listed, because it affects no message that the queue has taken.
 	"KeepOut":     {"filters.go"},
 	"SkipRepeats": {"rewind_withdrawal.go"},
