@@ -182,6 +182,11 @@ def test_attempts_of_a_task(tasks: Any) -> None:
     assert signals(result)[1::2] == ["finished READY", "finished FAILED"], "the queue allows two attempts"
 
 
+def test_a_call_with_fewer_attempts_runs_in_a_stricter_queue(tasks: Any) -> None:
+    result = finish(tasks.persistent.using(queue_name="default", max_attempts=1).enqueue())
+    assert result.return_value == "done"
+
+
 def test_types_of_flows(tasks: Any) -> None:
     # mypy reports a needless ignore, so these also show that it checks the calls.
     from django_site.tasks import square, sum_squares, total

@@ -322,6 +322,8 @@ class Backend(BaseTaskBackend):
     def _result(self, id: ResultID | EarlyID, call: TaskCall) -> Result:
         run_after = local_time(call.more["run_after"]) if "run_after" in call.more else None
         task = call.find(self._tasks())
+        if isinstance(task, Task) and task.queue_name != id.queue:
+            task = task.using(max_attempts=None)  # the call carries its own limit, and this queue may allow no more
         task = task.using(
             backend=self.alias, queue_name=id.queue, priority=call.more.get("priority"), run_after=run_after
         )

@@ -141,6 +141,11 @@ async def sum_squares(numbers: list[int], file: str) -> millrace.Batch[int]:
     return millrace.Batch([square.bind(n) for n in numbers], total.bind(file))
 
 
+@millrace.django.task(max_attempts=10, queue_name="endless")
+def persistent() -> str:
+    return "done"
+
+
 @millrace.django.task(max_attempts=1)
 def join_rows() -> list[str]:
     return [needs_a_redrive.result_of(part) for part in millrace.current_job().parts]
