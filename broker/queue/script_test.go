@@ -232,7 +232,7 @@ func (s *script) lease(name string, credit int) {
 	var settled protocol.SettleRecord
 	s.q.Lease(LeaseRequest{Consumer: s.consumer(name), Holder: name, Credit: credit, Term: 1,
 		Expiry: func(o uint64) (uint64, int64) { return o + 1, int64(s.until[o]) },
-		Key:   func(o uint64) (uint64, bool) { return s.keys[o], s.keys[o] != 0 },
+		Key:    func(o uint64) (uint64, bool) { return s.keys[o], s.keys[o] != 0 },
 	}, Filter{}, int64(s.now), &rec, &settled)
 	s.show(&settled)
 	at := int64(s.now)

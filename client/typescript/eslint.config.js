@@ -16,7 +16,7 @@ export default defineConfig(
   },
   {
     // It imports a client that make api-test generates, and tsc checks it there.
-    files: ['**/conformance/testdata/program.ts'],
+    files: ['**/openapi/testdata/program.ts'],
     extends: [ts.configs.disableTypeChecked],
     rules: { '@typescript-eslint/no-non-null-assertion': 'off' },
   },

@@ -86,7 +86,9 @@ func (s *Groups) execute(ctx context.Context, name string, q *kafkawire.GroupCal
 		if len(q.Assignments) > 0 && s.classicBytes.Room(q.User, maxClassicBytes) < 0 {
 			return kafkawire.GroupReply{Outcome: kafkawire.Full}, nil
 		}
-		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply { return g.classic.Sync(now, q.Caller, q.Assignments) })
+		return s.poll(ctx, name, func(g *coordinator, now int64) kafkawire.GroupReply {
+			return g.classic.Sync(now, q.Caller, q.Assignments)
+		})
 	case kafkawire.Heartbeat:
 		return decide(func(g *coordinator, now int64) kafkawire.Outcome { return g.classic.Heartbeat(now, q.Caller) })
 	case kafkawire.Remove:

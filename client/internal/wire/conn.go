@@ -325,7 +325,7 @@ func (c *Conn) keepAlive() {
 	}
 	var drained <-chan time.Time
 	var reads, writes uint64
-	lastRead := time.Now() // as the ticks see it
+	lastRead := time.Now()          // as the ticks see it
 	silent, quiet, ticks := 0, 0, 0 // silent counts the ticks without a read, and quiet the ticks without a write
 	for {
 		select {
