@@ -164,6 +164,9 @@ func (q *Queue) supersedeRetries(g *leaseCall) bool {
 		}
 		last := len(s.toDiscard) - 1
 		offset := s.toDiscard[last]
+		if g.hasGranted(offset) { // the call's SETTLE record precedes its leases in the log, so the next call must mark it
+			return false
+		}
 		s.toDiscard = s.toDiscard[:last]
 		// A running message may finish, and noteReturned lists it again if it fails.
 		if newer, replaced := s.replacedBy[offset]; replaced && !q.logOutdated(offset, newer, g.settled) {
@@ -172,4 +175,12 @@ func (q *Queue) supersedeRetries(g *leaseCall) bool {
 		g.step()
 	}
 	return true
+}
+
+// hasGranted reports whether this call has leased the message at offset.
+func (g *leaseCall) hasGranted(offset uint64) bool {
+	if g.rec == nil { // it leases nothing
+		return false
+	}
+	return slices.ContainsFunc(g.rec.Grants, func(grant protocol.Grant) bool { return grant.Base <= offset && offset < grant.End() })
 }
