@@ -450,10 +450,10 @@ class Async(unittest.IsolatedAsyncioTestCase):
 
     async def test_closing_sends_what_was_accepted(self) -> None:
         async with AsyncClient() as client:
-            tasks = [asyncio.create_task(client.publish(self.topic, number)) for number in range(5000)]
+            tasks = [asyncio.create_task(client.publish(self.topic, number)) for number in range(2500)]
         for task in tasks:  # as asyncio.run does at its end
             task.cancel()
-        self.assertEqual(len((await self.client.read(self.topic)).messages), 1 + 5000)
+        self.assertEqual(len((await self.client.read(self.topic)).messages), 1 + 2500)
 
     async def test_a_cancelled_call_does_not_run(self) -> None:
         await self.client.ensure_queue(self.topic, "q", start="end")

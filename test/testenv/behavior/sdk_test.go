@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -123,7 +124,12 @@ func (k sdk) testOwn(t *testing.T) {
 	output(t, exec.Command(binary, "acl", "add", "caller", "describe", "group:q", "--data-dir", data))
 	callerToken := output(t, exec.Command(binary, "user", "token", "caller", "--data-dir", data))
 	server := system.Serve(t, binary, "server", "--data-dir", data, "--auth", "on", "--listen", anyPort, "--api", anyPort, "--http", "off")
-	output(t, k.command([]string{"MILLRACE_URL=http://" + server.API, "MILLRACE_TOKEN=" + token, "CALLER_TOKEN=" + callerToken}, k.tests))
+	p := system.Start(t, k.command([]string{"MILLRACE_URL=http://" + server.API, "MILLRACE_TOKEN=" + token, "CALLER_TOKEN=" + callerToken}, k.tests))
+	select { // a whole suite needs longer than Wait allows one program
+	case <-p.Done():
+	case <-time.After(2 * system.Patience):
+	}
+	require.Zero(t, p.Wait(t), "%s%s", &p.Stdout, &p.Stderr)
 }
 
 // testOutbox gives the tests of the outbox a broker, a database and the relay's program.
