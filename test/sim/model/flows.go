@@ -40,6 +40,9 @@ type FlowJob struct {
 	Read         bool     // a reader or another queue has got it
 	LeftItsQueue bool     // another queue of its parent's topic has got it
 	ReadAsEvent  bool     // a reader has got it as a step of its parent's topic, or as a redriven copy
+
+	MayBeOutdated bool // the broker has rejected its redriven copy, because its key may have had a newer job
+	KeyMoved      bool // with MayBeOutdated: added partitions may have moved that key
 }
 
 // FlowRun is one run of a handler.
@@ -91,6 +94,7 @@ type FlowSettings struct {
 	Purges      []Call
 
 	Latest      bool // and the jobs share a type
+	AnyLatest   bool // whatever the types of the jobs
 	TTL         bool
 	DeadExpired bool
 	Compacted   bool

@@ -37,11 +37,20 @@ func (c flowCheck) checkExpectations(j *FlowJob, cancels []Call) {
 	mayDie := !handlerWorks || c.mayLoseAllLeases(j, Never) || c.DeadExpired && c.mayExpire(j, Never)
 	c.Require(j.Letter == "" || mayDie, "flow/dead", "job %s has a working handler, and was dead-lettered: %s", j.Name, j.Letter)
 
+	c.Require(!j.MayBeOutdated || c.mayBeUndecidable(j), "flow/redrive", "the redrive of job %s was rejected, although the broker can tell whether it is outdated", j.Name)
+
 	hitBug := slices.ContainsFunc(j.Runs, func(r *FlowRun) bool { return r.HitBug })
 	completed := slices.ContainsFunc(j.Runs, func(r *FlowRun) bool { return r.Ending != nil })
 	mayLackParts := c.Forgets && !c.Retain
-	excused := c.mayHaveEndedUnrun(j, cancels, Never) || c.mayBeReplaced(j) || mayLackParts
+	excused := c.mayHaveEndedUnrun(j, cancels, Never) || c.mayBeReplaced(j) || mayLackParts || j.MayBeOutdated
 	c.Require(!hitBug || completed || excused, "flow/redrive", "job %s did not complete after the fix and a redrive", j.Name)
+}
+
+// mayBeUndecidable reports whether a queue with latest may be unable to tell if a redriven job is outdated, because
+// its original was removed or its key has moved. The queues of flows are never removed, which would be a third cause.
+func (c flowCheck) mayBeUndecidable(j *FlowJob) bool {
+	isChecked := c.AnyLatest && j.Key != "" && len(j.Redriven) > 0
+	return isChecked && (c.Forgets || j.KeyMoved)
 }
 
 // checkStart requires that no job starts which was stored after its flow was cancelled. An earlier one may have been prefetched.

@@ -129,6 +129,7 @@ func (w *flows) settingsSoFar() model.FlowSettings {
 		s.MaxAttempts = append(s.MaxAttempts, t.Values("max_attempts")...)
 		s.Purges = append(s.Purges, t.Calls(Purges)...)
 		s.Latest = s.Latest || t.Ever("latest") && !w.typed
+		s.AnyLatest = s.AnyLatest || t.Ever("latest")
 		s.NoGaps = s.NoGaps || t.Ever("ordered") && slices.Contains(t.Values("max_attempts"), 0)
 		s.TTL = s.TTL || t.Ever("ttl")
 		s.DeadExpired = s.DeadExpired || t.Ever("dead_expired")

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/test/sim/model"
@@ -181,10 +182,19 @@ func isKilledByBug(letter *client.Record) bool {
 // readLetters records the dead letters that no bug explains.
 func (w *flows) readLetters(ctx context.Context, topic string) error {
 	err := w.admin.ReadAll(ctx, topic+".dlq", func(letter *client.Record) {
-		if j, _ := w.jobOf(letter); j != nil && !isKilledByBug(letter) {
-			reason, _ := letter.Headers.Get("x-dead-reason")
-			w.locked(func() { j.Letter = string(reason) })
+		j, _ := w.jobOf(letter)
+		if j == nil || isKilledByBug(letter) {
+			return
 		}
+		reason, _ := letter.Headers.Get("x-dead-reason")
+		detail, _ := letter.Headers.Get("x-dead-error")
+		w.Note(w.admin.Name, "finds a letter of job %s with key %q: %s: %s", j.Name, letter.Key, reason, detail)
+		if string(detail) != queue.ReasonMayBeOutdated {
+			w.locked(func() { j.Letter = string(reason) })
+			return
+		}
+		moved := w.targetOf(topic).mayHaveMoved(letter.Key)
+		w.locked(func() { j.MayBeOutdated, j.KeyMoved = true, moved })
 	})
 	return unless(err, protocol.UnknownTopic)
 }

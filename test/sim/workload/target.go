@@ -175,4 +175,17 @@ func (t *Target) Always(name string) bool {
 	return !slices.Contains(t.Values(name), t.defaultOf(name))
 }
 
+// mayHaveMoved reports whether added partitions may have sent a key to another partition since the clients started.
+func (t *Target) mayHaveMoved(key []byte) bool {
+	counts := t.Values("partitions")
+	for _, value := range t.Values("key_hash") {
+		hash := protocol.KeyHash(value)
+		first := hash.Partition(key, uint32(counts[0]))
+		if slices.ContainsFunc(counts, func(n int) bool { return hash.Partition(key, uint32(n)) != first }) {
+			return true
+		}
+	}
+	return false
+}
+
 func (t *Target) defaultOf(name string) int { return int(t.settingsWith(name).spec(name).Default) }
