@@ -109,6 +109,7 @@ sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT
 quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers
 	@.ci/quick '$(BASE)' $(GOTEST)
 
+race: TIMEOUT := 30m
 race: ## Run the tests in .ci/race.txt under the race detector (needs a C compiler)
 	@CGO_ENABLED=1 .ci/race $(GOTEST) -race -short
 
