@@ -19,6 +19,7 @@ sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScri
 tasks-test: build ## Test Python's worker processes, tasks, tracing, outbox and Django backend from the wheel (needs .ci/tools sdk and PostgreSQL)
 	PATH="$(CURDIR)/bin:$$PATH" client/python/tests/with-wheel.sh
 
+sdk-test: TIMEOUT := 20m
 sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
 	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./test/testenv/behavior
 	$(GOTEST) -tags clients -run '^TestManual' ./test/docstest

@@ -8,6 +8,7 @@ KILLS ?= 40
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
+kafka-test: TIMEOUT := 30m
 kafka-test: ## Compare the gateway with Apache Kafka, and run the Java client, Streams, Connect and MirrorMaker (needs .ci/tools kafka and sdk)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '$(ONLY)' ./test/oracle
 

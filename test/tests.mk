@@ -25,6 +25,7 @@ race-all: ## Run nearly all virtual-time tests under the race detector (40 minut
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
 	cd test/openapi && $(GOTEST) ./...
 
+console-test: TIMEOUT := 20m
 console-test: ## Test the web console and event streams in browsers (needs Chromium, Firefox, npm and nginx)
 	cd test/browser && $(GOTEST) ./...
 
