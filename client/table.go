@@ -108,7 +108,7 @@ func (t *Table[T]) All() iter.Seq2[string, T] {
 
 // Stale returns for how long the table has not been following its topic, and why. The error is nil while it follows. A
 // stale table keeps its contents, and recovers by itself unless the error is ErrClosed. A network that drops packets is
-// noticed only after SilenceTimeout, and the duration then includes that time.
+// noticed only after up to 30 s, and the duration then includes that time.
 func (t *Table[T]) Stale() (time.Duration, error) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -274,8 +274,11 @@ func (t *Table[T]) markStale(cause error) {
 	defer t.mu.Unlock()
 	if t.staleCause == nil {
 		t.staleSince = time.Now()
-		if silence, ok := errors.AsType[*wire.SilenceError](cause); ok { // the outage began before it was noticed
-			t.staleSince = t.staleSince.Add(-silence.Lasted)
+	}
+	if silence, ok := errors.AsType[*wire.SilenceError](cause); ok {
+		began := time.Now().Add(-silence.Lasted) // before the outage was noticed
+		if began.Before(t.staleSince) {
+			t.staleSince = began
 		}
 	}
 	t.staleCause = cause

@@ -672,21 +672,27 @@ func (c mutedConn) Read(p []byte) (int, error) {
 }
 
 func TestTableCountsASilentOutageFromItsStart(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
-		newKeyedTopic(t, b.Client(), compactedTopic).put("a", "1")
-		var muted atomic.Bool
-		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-			conn, err := b.Dial(ctx, network, addr)
-			return mutedConn{conn, &muted}, err
-		}
-		table := tableOf(t, b.Client(client.Dialer(dial)))
+	runSubtest(t, "noticed by pings", func(t *testing.T) { testSilentOutage(t, 0) })
+	runSubtest(t, "noticed by a request", func(t *testing.T) { testSilentOutage(t, 1) })
+}
 
-		muted.Store(true)
-		testenv.Sleep(time.Minute)
-		staleFor, err := table.Stale()
-		muted.Store(false)
-		require.Error(t, err)
-		require.InDelta(t, 60, staleFor.Seconds(), 5, "in virtual time")
-	})
+func testSilentOutage(t *testing.T, messages int) {
+	b := testenv.Start(t)
+	k := newKeyedTopic(t, b.Client(), compactedTopic)
+	for range messages {
+		k.put("a", "1")
+	}
+	var muted atomic.Bool
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := b.Dial(ctx, network, addr)
+		return mutedConn{conn, &muted}, err
+	}
+	table := tableOf(t, b.Client(client.Dialer(dial)))
+
+	muted.Store(true)
+	testenv.Sleep(time.Minute)
+	staleFor, err := table.Stale()
+	muted.Store(false)
+	require.Error(t, err)
+	require.InDelta(t, 60, staleFor.Seconds(), 5, "in virtual time")
 }

@@ -166,6 +166,9 @@ func (r *reader) retryUnless(final bool, err error) error {
 
 // dropAndWait drops the connection, which failed with err, and waits before the next attempt.
 func (r *reader) dropAndWait(err error) {
+	if r.conn != nil && errors.Is(err, context.DeadlineExceeded) { // a request has noticed the outage before the pings
+		err = fmt.Errorf("%w: %w", err, r.conn.Silence())
+	}
 	r.disconnect()
 	r.fallBehind(err) // the cause, also of a failure to connect
 	d := r.backoff.Next()

@@ -72,6 +72,7 @@ type Conn struct {
 	out sendBuffer
 
 	// atomic: activity of readLoop and the writer, from which keepAlive detects silence
+	heardAt atomic.Pointer[time.Time] // when keepAlive last saw that input had arrived
 	reads   atomic.Uint64
 	writes  atomic.Uint64
 	waiting atomic.Bool // readLoop is blocked on a full inbox
@@ -325,7 +326,7 @@ func (c *Conn) keepAlive() {
 	}
 	var drained <-chan time.Time
 	var reads, writes uint64
-	lastRead := time.Now()          // as the ticks see it
+	c.heardAt.Store(new(time.Now()))
 	silent, quiet, ticks := 0, 0, 0 // silent counts the ticks without a read, and quiet the ticks without a write
 	for {
 		select {
@@ -347,7 +348,8 @@ func (c *Conn) keepAlive() {
 			}
 			silent, quiet = silent+1, quiet+1
 			if n := c.reads.Load(); n != reads || c.waiting.Load() {
-				reads, silent, lastRead = n, 0, time.Now()
+				reads, silent = n, 0
+				c.heardAt.Store(new(time.Now()))
 			}
 			if n := c.writes.Load(); n != writes {
 				writes, quiet = n, 0
@@ -355,13 +357,22 @@ func (c *Conn) keepAlive() {
 			// Fail after five silent ticks, which are 2.5 intervals. With a short timeout, also allow for a ping that
 			// waits behind a large upload.
 			if silent >= 5 && (!shortTimeout || time.Duration(silent-1)*step >= c.uploadTime()) {
-				c.Fail(&SilenceError{Lasted: time.Since(lastRead)})
+				c.Fail(c.Silence())
 			} else if quiet >= 2 || shortTimeout && silent == 1 {
 				quiet = 0
 				c.postPing(0)
 			}
 		}
 	}
+}
+
+// Silence says for how long nothing has arrived, to within half a ping interval.
+func (c *Conn) Silence() *SilenceError {
+	heardAt := c.heardAt.Load()
+	if heardAt == nil { // keepAlive has not begun
+		return &SilenceError{}
+	}
+	return &SilenceError{Lasted: time.Since(*heardAt)}
 }
 
 // mayPingRarely reports whether the connection may use the longer ping interval of protocol.FeatureRest, which makes idle
