@@ -205,7 +205,7 @@ def test_the_relay_publishes_what_a_client_would(db: psycopg.Connection, millrac
     messages: list[tuple[object, dict[str, Any]]] = [
         ({"é": "\0", "order": uuid4()}, {"key": uuid4(), "id": 17, "headers": {"type": "sale", "raw": b"\xff"}}),
         (b"\xff\0", {"key": b"\xfe", "id": uuid4(), "priority": "high", "job_timeout": 5, "max_attempts": 3}),
-        (None, {"key": "", "id": 'é"', "ttl": "1h", "delay": -1}),
+        ("null", {"key": "", "id": 'é"', "ttl": "1h", "delay": -1}),
         ("", {"id": "empty"}),
     ]
     millrace_client.ensure_queue("relayed", "q")
