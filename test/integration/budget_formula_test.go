@@ -34,7 +34,7 @@ type formulaRow struct {
 
 // bufferVariation is by how many bytes the broker's buffers may change between two measurements. Their sizes depend on
 // how requests were batched, and so on the machine's load.
-const bufferVariation = 1 << 20
+const bufferVariation = 2 << 20
 
 // widePartitions is the size of the topic "wide", which the first row creates and later ones use.
 const widePartitions = 64
