@@ -24,7 +24,7 @@ const (
 	firstStep   = 64 << 10 // bytes
 	largestStep = 64 << 20 // bytes
 
-	// largestFast limits the step, in bytes, of a file that grows by more than largestStep per second. appendPattern block
+	// largestFast limits the step, in bytes, of a file that grows by more than largestStep per second. Appends block
 	// during an allocation, and if the file system must read a bitmap for it, that read queues behind the running flush
 	// (measured: 15 stalls of 26 ms per GiB, a third of the time).
 	largestFast = 256 << 20
@@ -37,9 +37,10 @@ const (
 	// flushes: 10 in lockstep reach 2.5 M msg/s with zeros and 1.7 M with allocation; pipelined, 10.6 M and 15.8 M).
 	zeroRate = 512 << 20
 
-	// Zeros save each flush a write of metadata, and cost as many bytes as the flush has. That never pays from
-	// largeFlush bytes on. Smaller flushes lose their zeros only above busyRate, in bytes per second: if they take
-	// slowFlush, as on a saturated disk, or are rareFlush apart, so that their latency does not limit the rate.
+	// Zeros save each flush a write of metadata, but make the disk write as many extra bytes as the flush has. That never
+	// pays for flushes of largeFlush bytes or more. For smaller flushes, zeros are given up only above busyRate, in bytes
+	// per second, and only if the flushes take slowAheadFlush, as on a saturated disk, or are rareFlush apart, so that
+	// their latency does not limit the rate.
 	largeFlush                     = 256 << 10
 	busyRate                       = 20 << 20
 	slowAheadFlush, slowFlushBytes = time.Millisecond, 32 << 10
@@ -75,7 +76,7 @@ type aheadSpace struct {
 	seenTime int64
 }
 
-// Found sets the size in bytes of an existing file. Call it before any other method.
+// Found records the size in bytes of a file that already exists. Call it before any other method.
 func (s *aheadSpace) Found(size int64) { s.end.Store(size) }
 
 // End returns the end of the preallocated space. It may run concurrently with any other method, and never waits.

@@ -130,7 +130,7 @@ func (l *Log) listInArchive(list []*segment) error {
 		case !l.needsArchiving(s):
 		case len(l.archivedWithin(s.firstIndex, s.sealed.Load().Index)) == 0:
 			added = append(added, s)
-		case l.replica != nil: // s is listed already if step 2 has failed, and then has no slices
+		case l.replica != nil: // adds nothing if s is listed already, after step 2 has failed
 			if err := l.replica.archiveSlices(s); err != nil {
 				return err
 			}

@@ -90,8 +90,8 @@ func (c *checker) tail() error {
 	return nil
 }
 
-// committedHoles reports the holes among the committed frames after index after, which were written since the manifest
-// was. A hole at the end of the file is left to the caller.
+// committedHoles reports the holes among the committed frames after index after, which were written after the manifest.
+// A hole at the end of the file is left to the caller.
 func (c *checker) committedHoles(name string, sc *scan.Scan, after uint64) {
 	committed := max(sc.Committed, c.proven.Index)
 	for _, h := range sc.Holes {

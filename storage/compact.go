@@ -39,7 +39,8 @@ type CompactOptions struct {
 	Needed func(base, end uint64) bool
 	// Expires says that the messages which are not Needed are past their retention; see Log.Thinned.
 	Expires bool
-	// Prune replaces Needed, and keeps every message. The earlier versions of the segments are therefore not archived.
+	// Prune acts as a Needed that keeps every message, so only spent control records are removed. The earlier versions of
+	// the segments are therefore not archived.
 	Prune bool
 	// IsLink, if set, reports whether a control record leads from one job to another; see Removed.Links.
 	IsLink func(protocol.Frame) bool
@@ -77,8 +78,8 @@ func (l *Log) Gaps() uint64 { return l.gaps.Load() }
 // Compacted is the offset up to which compaction has examined the log.
 func (l *Log) Compacted() uint64 { return l.clean.Load() }
 
-// fewControlBytes is more than compaction itself causes to be appended. A smaller segment without messages is no reason
-// to compact, or each compaction of an idle log would cause the next.
+// fewControlBytes exceeds the size of the control records that a compaction itself causes to be appended. A smaller
+// segment without messages is no reason to compact, or each compaction of an idle log would cause the next.
 const fewControlBytes = 4 << 10
 
 // Dirty returns the bytes of sealed segments that were never compacted, and the bytes of all sealed segments. The

@@ -79,8 +79,8 @@ func endOfPiece(from, to boundary) sealedEnd {
 	return sealedEnd{End: to.End, size: to.pos - from.pos, firstTS: from.after, lastTS: to.before}
 }
 
-// startOfPiece returns the earliest boundary from which the frames up to the boundary end take at most so many bytes. It is
-// end if even the last ones take more.
+// startOfPiece returns the earliest boundary from which the frames up to the boundary end take at most the given bytes.
+// It returns end if even the frames after the previous boundary take more.
 func (d *division) startOfPiece(end int, bytes int64) int {
 	start := end
 	for start > d.first && d.boundaries[end].pos-d.boundaries[start-1].pos <= bytes {

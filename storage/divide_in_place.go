@@ -23,11 +23,11 @@ import (
 // The log is complete after each step. Recovery finishes step 3.
 
 const (
-	// Readers get so many attempts to leave a segment, with a pause between them.
+	// shorten tries this often, with this pause between the attempts, while a segment is still being read.
 	readerAttempts = 200
 	readerPause    = 10 * time.Millisecond
 
-	// indexShare divides the size of a segment into an upper bound on that of its index.
+	// indexShare bounds the size of an index, which is at most the size of its segment divided by indexShare.
 	indexShare = 512
 )
 

@@ -17,8 +17,8 @@ var (
 	ErrNoSpace = errors.New("storage: no space")
 	// ErrNoMemory is the ErrNoSpace of a store in memory.
 	ErrNoMemory = fmt.Errorf("%w in memory", ErrNoSpace)
-	// ErrNoRoomForBoth is the ErrNoSpace of a leader's segments that would fit in place of the replica's own, but not beside
-	// them.
+	// ErrNoRoomForBoth is the ErrNoSpace of a replica that copies segments from its leader. The disk has room for them in
+	// place of the replica's own, but not for both.
 	ErrNoRoomForBoth = fmt.Errorf("%w for the leader's segments beside this replica's outdated ones", ErrNoSpace)
 	// ErrReadOnly means that part of the log is missing. The rest can be read.
 	ErrReadOnly = errors.New("storage: read-only")

@@ -6,9 +6,11 @@ import (
 )
 
 const (
-	// slowFlush is the average flush time from which FlushAs does not block. Its caller could wait for two flushes.
+	// slowFlush is the average flush time from which FlushAs does not block. On a disk that slow, a caller that blocked
+	// could wait for two flushes.
 	slowFlush = 2500 * time.Microsecond
-	// contendedFlushes is for how many flushes FlushAs does not block after two callers have competed for one.
+	// contendedFlushes is the number of flushes during which FlushAs does not block, after two callers have competed for
+	// one.
 	contendedFlushes = 16
 )
 
@@ -40,9 +42,9 @@ func (h *flushHistory) requested(by FlushCaller) (changed bool) {
 	return changed
 }
 
-// FlushAs is FlushNow for a caller whose further input waits while it blocks. It blocks only if the disk is fast and
-// nobody competes for its flushes. Otherwise it requests the flush and returns: the next one would start before the
-// caller has appended that input, which would then wait for a third.
+// FlushAs is like FlushNow, for a caller that cannot append its further input while it blocks. It blocks only if the
+// disk is fast and nobody competes for its flushes. Otherwise it requests the flush and returns. If it blocked then,
+// the next flush would start before the caller had appended that input, which would have to wait for a third.
 func FlushAs(caller FlushCaller, logs []*Log) {
 	if len(logs) == 0 {
 		return

@@ -133,14 +133,15 @@ func (h HistorySegment) Next() (next HistorySegment, gap bool) {
 	}
 	i := max(startingAfter(list, end.Index), positionOf(list, h.seg)+1) // the segment may be empty, or no longer listed
 	if i == len(list) {
-		// Unless it is the last, a merged segment has replaced it together with its successors.
+		// No segment follows. If h is not the last one in the list, a merge has replaced it together with its successors,
+		// which counts as a gap.
 		return HistorySegment{}, i > 0 && list[i-1] != h.seg
 	}
 	return HistorySegment{list[i]}, list[i].firstIndex != end.Index+1
 }
 
-// DamageAfter returns the offsets of the first known damage that ends after an offset, or math.MaxUint64. They are
-// equal if it has only control records.
+// DamageAfter returns the offsets of the first known damage that ends after an offset, or math.MaxUint64. from and to
+// are equal if the damaged range held only control records.
 func (h HistorySegment) DamageAfter(offset uint64) (from, to uint64) {
 	from, to = math.MaxUint64, math.MaxUint64
 	for _, d := range h.seg.damaged() {

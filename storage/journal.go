@@ -15,8 +15,8 @@ const (
 	// smallAppend is the largest append that goes into the journal or a write buffer, in bytes.
 	smallAppend = 32 << 10
 
-	// The journal is used once small appends have changed from one log to another journalAfter times, and until
-	// one log gets soloAfter of them in a row.
+	// The journal comes into use after small appends have switched from one log to another journalAfter times. It stays in
+	// use until one log gets soloAfter small appends in a row.
 	journalAfter = 64
 	soloAfter    = 256
 

@@ -25,7 +25,7 @@ type LogOptions struct {
 	Durable      bool          // readers see up to the durable end, and segments are pre-zeroed
 	Archive      bool          // archive what retention and compaction remove
 	ArchiveAge   time.Duration // archived segments are removed at this age; 0 = never
-	ArchiveBytes int64         // the oldest archived segments are removed beyond so many published bytes; 0 = no limit
+	ArchiveBytes int64         // the oldest archived segments are removed beyond this many published bytes; 0 = no limit
 	OnDurable    func(End)     // called after a flush, with no lock held, when the durable end advances and after OnFail; must not block
 	OnFail       func(error)   // called once, under the log's locks, when it stops; must not block or call the log
 
@@ -189,8 +189,9 @@ func (l *Log) Visible() End {
 // Newest is the append time of the newest frame, ns since 1970; 0 = none.
 func (l *Log) Newest() int64 { return int64(l.writtenMark().ts) }
 
-// LastBegin is the index of the newest TXN_BEGIN record that was appended since the log was opened, or 0. It is set before
-// the record is visible, and stays if the record is truncated. The end of a restored snapshot counts as such a record.
+// LastBegin is the index of the newest TXN_BEGIN record that was appended since the log was opened, or 0. It is set
+// before the record is visible, and stays if the record is truncated. Restoring a snapshot sets it to the snapshot's
+// end, because the snapshot may contain such a record anywhere.
 func (l *Log) LastBegin() uint64 { return l.lastBegin.Load() }
 
 func (l *Log) writtenMark() mark {

@@ -50,7 +50,7 @@ func use[T any](d *directory, name string, call func(name string) (T, error)) (r
 	return call(name)
 }
 
-// change is use for a call without a result.
+// change calls use for an operation that returns only an error.
 func (d *directory) change(name string, call func(name string) error) error {
 	_, err := use(d, name, func(name string) (struct{}, error) { return struct{}{}, call(name) })
 	return err

@@ -58,9 +58,9 @@ func headroom(list []*segment, end uint64) uint64 {
 	return max(minHeadroom, 2*used)
 }
 
-// makeHeadroom is called before an append of so many records. If they would pass the ceiling, the offset that the
-// manifest promises the log has not passed, it first saves a higher one. A repair relies on that promise to avoid
-// reusing offsets after a lost segment. The caller holds mu.
+// makeHeadroom is called before an append of the given number of records. If they would pass the ceiling, the offset
+// that the manifest promises the log has not passed, it first saves a higher one. A repair relies on that promise to
+// avoid reusing offsets after a lost segment. The caller holds mu.
 func (l *Log) makeHeadroom(records uint64) error {
 	if l.Written().Offset+records <= l.ceiling {
 		return nil

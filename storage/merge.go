@@ -17,8 +17,9 @@ const (
 	// follower would cost more time and free space.
 	maxMergedBytes = 64 << 20
 
-	// A merged segment has one grace period for its tombstones, which is that of its newest part. So DeleteRetention is
-	// divided into graceIntervals, and only segments that became clean in the same interval are merged until it is over.
+	// A merged segment has one grace period for its tombstones, which is that of its newest part. To limit that delay,
+	// DeleteRetention is divided into graceIntervals. Segments whose grace period is still running are merged only if they
+	// became clean in the same interval.
 	graceIntervals = 8
 )
 
@@ -60,7 +61,7 @@ func (c *compaction) merge(ctx context.Context) error {
 	limit := min(c.log.segmentBytes.Load(), maxMergedBytes, space.aboveReserve)
 	for _, span := range c.mergeableSpans(limit) {
 		err := c.mergeSpan(ctx, span)
-		if errors.Is(err, errUnordered) { // a repair has left them so
+		if errors.Is(err, errUnordered) { // a repair has left their terms out of order
 			continue
 		}
 		if err = c.ignoreSegmentError(err); err != nil {
@@ -102,8 +103,8 @@ func (c *compaction) mayMerge(s input) bool {
 	return s.end.Index < c.o.Pin && len(s.damaged()) == 0 && !c.view.outdated()
 }
 
-// archival is how the messages of some segments relate to the archive. A segment is archived once and whole, so a merged
-// one must not mix them.
+// archival is how the messages of some segments relate to the archive. A segment is archived once and whole, so
+// segments that differ in this must not be merged.
 type archival uint8
 
 const (

@@ -3,10 +3,11 @@ package storage
 import "time"
 
 // An append to an idle or new log, or one that starts a segment, first waits for two to five flushes of small files and
-// directories. The partitions of a topic tend to get there together, so callers overlap such appends.
+// directories. That wait is called a preparation. The partitions of a topic tend to need one at the same time, so
+// callers run such appends concurrently.
 
 const (
-	// slowPreparation is the duration from which a preparation is followed by a burst.
+	// slowPreparation is the duration from which a preparation is followed by a burst; see Log.prepared.
 	slowPreparation = time.Millisecond
 	// burstFactor is the length of the burst, as a multiple of that duration. It covers the creation of the journal.
 	burstFactor = 5
@@ -46,7 +47,7 @@ func (l *Log) Prepare(g Growth) error {
 	return l.refused(l.makeHeadroom(g.Records))
 }
 
-// NeedsPreparation is that of Log, for Append of these frames.
+// NeedsPreparation reports whether Append of these frames would first wait for flushes; see Log.NeedsPreparation.
 func (r *Replica) NeedsPreparation(frames []byte) bool {
 	var g Growth
 	for len(frames) > 0 {

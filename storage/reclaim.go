@@ -21,8 +21,8 @@ const (
 	openGrace = 100 * time.Millisecond
 )
 
-// reclaimStep is how many bytes are freed at a time. It is a multiple of the largest folio, because a truncation
-// within a folio zeroes its rest, which sendfile may have left in a socket.
+// reclaimStep is how many bytes are freed at a time. It is a multiple of the largest folio, because a truncation within
+// a page cache folio zeroes the rest of that folio, and a socket may still refer to those bytes after sendfile.
 func reclaimStep() int64 {
 	return 2048 * int64(os.Getpagesize())
 }
@@ -70,8 +70,8 @@ func (r *reclaimer) remove(fsys vfs.FS, name string, size int64) error {
 }
 
 // urgent reports whether deleted files must be freed at once instead of gradually. That is so if the disk is nearly
-// full, or if the waiting files and more further bytes exceed half of the free space. It is always so for a store in
-// memory, in a simulation, and once the store has stopped.
+// full, or if the waiting files, plus a new one of more bytes, exceed half of the free space. It is always so for a
+// store in memory, in a simulation, and once the store has stopped.
 func (r *reclaimer) urgent(more int64) bool {
 	s := r.store
 	scarce := s.lowSpace.Load() || uint64(r.bytes.Load()+more) > s.free.Load()/2

@@ -555,7 +555,8 @@ func (r *recovery) classifyHoles(s *segment, sc *scan.Scan, committed uint64) (k
 // shows frames before their flush. The new epoch tells readers that those offsets may be reused.
 func (r *recovery) syncTail(s *segment, keep mark, torn bool) (err error) {
 	l := r.log
-	// A manifest without a ceiling is from a version that kept no ENDS: after its crash an empty segment may have been emptied.
+	// A manifest without a ceiling is from a version that kept no ENDS. If that version crashed, nothing shows whether an
+	// empty segment was always empty or has lost its frames.
 	unproven := !l.store.WasClean() && r.found && l.manifest.Ceiling == 0 && l.manifest.Closed == nil && keep.pos == 0
 	if !l.durable.Load() || torn || unproven {
 		l.epoch.Add(1)

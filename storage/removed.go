@@ -5,7 +5,7 @@ import "github.com/millrace-mq/millrace/storage/manifest"
 // Removed records what rewrites have taken out of a segment.
 type Removed = manifest.Removed
 
-// RemovedAt returns the record of the segment that holds an index. It does no I/O.
+// RemovedAt returns what rewrites have removed from the segment that holds an index. It does no I/O.
 func (l *Log) RemovedAt(index uint64) Removed {
 	s := l.files.Load().segmentForIndex(index)
 	if s == nil || index < s.firstIndex {
@@ -14,7 +14,8 @@ func (l *Log) RemovedAt(index uint64) Removed {
 	return s.removed
 }
 
-// RemovedFrom returns the union of the records of the segment that holds an index and of all later ones. It does no I/O.
+// RemovedFrom returns what rewrites have removed from the segment that holds an index and from all later ones. It does
+// no I/O.
 func (l *Log) RemovedFrom(index uint64) Removed {
 	files := l.files.Load()
 	rewritten := files.segments[:startingAfter(files.segments, files.first-1)]
@@ -34,7 +35,7 @@ func thinnedEnd(list []*segment) (offset uint64) {
 	return offset
 }
 
-// Removed returns the record of the segment.
+// Removed returns what rewrites have removed from the segment.
 func (h HistorySegment) Removed() Removed { return h.seg.removed }
 
 func removedIn(list []*segment) (all Removed) {
@@ -47,5 +48,5 @@ func removedIn(list []*segment) (all Removed) {
 // hasAllMessages reports whether no rewrite has removed a message from s.
 func (s *segment) hasAllMessages() bool { return !s.removed.Messages }
 
-// repaired reports whether s may lack frames that no rewrite has removed.
+// repaired reports whether s may have lost frames, as in a repair, besides those that rewrites have removed.
 func (s *segment) repaired() bool { return s.removed.Lost }

@@ -22,13 +22,13 @@ func (l *Log) Replay(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, marksOf(false), false, f)
 }
 
-// ReplayProducers is Replay that also calls f for message frames with producer fields. With idempotent producers,
+// ReplayProducers is like Replay, but also calls f for message frames with producer fields. With idempotent producers,
 // that is nearly every frame after from.
 func (l *Log) ReplayProducers(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, marksOf(true), false, f)
 }
 
-// ReplayIntact is ReplayProducers that returns a *CorruptError if damage may have hidden a frame from f.
+// ReplayIntact is like ReplayProducers, but returns a *CorruptError if damage may have hidden a frame from f.
 func (l *Log) ReplayIntact(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, marksOf(true), true, f)
 }
@@ -61,7 +61,7 @@ func (h History) Replay(producers bool, f func(protocol.Frame) error, gap func()
 	return nil
 }
 
-// framesBefore returns f for only the frames before an index.
+// framesBefore wraps f so that it is called only for the frames before an index.
 func framesBefore(index uint64, f func(protocol.Frame) error) func(protocol.Frame) error {
 	return func(frame protocol.Frame) error {
 		if frame.Index() >= index {

@@ -202,9 +202,10 @@ func (r *Replica) UseReserve() { r.reserve.Store(true) }
 // until a quarter of the reserve is left.
 func (r *Replica) SetNeeded(needed bool) { r.needed.Store(needed) }
 
-// admits reports whether a follower may store these frames, which hold so many messages. On a full disk it still takes
-// small control records, since those can free space. It takes messages then only for a log that may use the reserve, or
-// while the leader has no majority without this replica and a quarter of the reserve stays free.
+// admits reports whether a follower may store these frames, which hold the given number of messages (records). On a
+// full disk it still takes small control records, since those can free space. It takes messages then only for a log
+// that may use the reserve, or while the leader has no majority without this replica and a quarter of the reserve stays
+// free.
 func (r *Replica) admits(frames []byte, records uint64) bool {
 	store := r.log.store
 	if !store.fullNow() || r.reserve.Load() {
@@ -237,8 +238,8 @@ func hasPayload(frames []byte) bool {
 // txnInputOpcodeAt is where the body of a TXN record has the opcode of its input; see txn.Record.
 const txnInputOpcodeAt = 32
 
-// isOfCoordinator reports whether a TXN record changes a transactional ID. A transaction must be able to end on a full
-// disk, however many partitions it has.
+// isOfCoordinator reports whether a TXN record changes the state of a transactional ID. Such a record is admitted
+// whatever its size. A transaction must be able to end on a full disk, however many partitions it has.
 func isOfCoordinator(f protocol.Frame) bool {
 	fields := protocol.FieldsOf(f.Body())
 	fields.Take(txnInputOpcodeAt)

@@ -48,11 +48,13 @@ func (span segmentSpan) counterpart(v view) []*segment {
 
 // mirrorCompaction replaces segments with the leader's versions.
 //
-// A record that ends another, such as a tombstone, must never be absent while that one is present. So the spans that
-// gain frames are copied first and newest first, and then those that lose frames, oldest first.
+// Some records end an earlier one, as a tombstone ends a value. The log must never have the earlier record without the
+// later. So the spans that gain frames are copied first and newest first, and then those that lose frames, oldest
+// first.
 func (r *Replica) mirrorCompaction(ctx context.Context, ask func([]byte) ([]byte, error), files *listing, commit uint64) error {
 	l := r.log
-	if files.Clean < l.clean.Load() && !files.Final { // copying them back would be in vain
+	// The leader is about to compact as far as this log has, so copying its files would be in vain.
+	if files.Clean < l.clean.Load() && !files.Final {
 		return nil
 	}
 	gaining, losing, misaligned := r.differingSpans(files, commit)
@@ -189,7 +191,8 @@ func (r *Replica) copyLargerSpan(ask func([]byte) ([]byte, error), span segmentS
 	if err := r.fetchSpan(ask, span); err != nil {
 		return err
 	}
-	// This comes last, because the next attempt tells by it which spans are left.
+	// The compacted offset is lowered only after the copy has succeeded, because a later attempt uses it to tell which
+	// spans are left.
 	if err := r.log.lowerClean(max(clean, span[0].Base)); err != nil {
 		return err
 	}

@@ -10,13 +10,14 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// skippedIndexes is how many indexes ContinueAlone leaves out. A segment's index file stores 32 bits of them.
+// skippedIndexes is how many indexes ContinueAlone leaves out. The gap must fit the 32 bits that a segment's index file
+// has for an index.
 const skippedIndexes = 1 << 31
 
-// ContinueAlone prepares the log to continue without the other replicas, which may have had more frames. Everything
-// in it counts as committed. It appends a compacted segment that holds one NOOP record of the given term and skips
-// 2^31 indexes, so that no index of a lost frame is used again: clients hold indexes as tickets. Offsets continue
-// without a gap. A log that has reached the term is left alone.
+// ContinueAlone prepares the log to continue without the other replicas, which may have had more frames. Everything in
+// it counts as committed. It appends a compacted segment that holds one NOOP record of the given term and skips 2^31
+// indexes, so that no index of a lost frame is used again: clients hold indexes as tickets. Offsets continue without a
+// gap. It does nothing if the log's last frame already has that term or a later one.
 //
 // Durability: after a crash the log has the segment or not; it has it once ContinueAlone returns nil.
 func (r *Replica) ContinueAlone(term uint32) error {

@@ -389,7 +389,7 @@ func (r *Replica) Restore() error {
 	if err != nil {
 		return l.refused(err)
 	}
-	l.lastBegin.Store(files.End.Index) // the snapshot may have one anywhere
+	l.lastBegin.Store(files.End.Index) // the snapshot may have a TXN_BEGIN record anywhere
 	l.clean.Store(files.Clean)
 	if len(list) > 0 {
 		l.gaps.Store(files.End.Offset)

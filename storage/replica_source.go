@@ -179,8 +179,8 @@ func (r *Replica) followerWaits() bool {
 	return r.followerAhead && r.followersClean > r.log.clean.Load()
 }
 
-// StopCatchingUp is called when no compaction is due. Followers that are compacted further than this log have waited for
-// one, and now copy this log's segments instead. It reports whether there may be any.
+// StopCatchingUp is called when no compaction is due. Followers that are compacted further than this log have been
+// waiting for it to compact, and will now copy its segments instead. It reports whether there may be such followers.
 func (l *Log) StopCatchingUp() bool {
 	if l.replica == nil {
 		return false
@@ -192,7 +192,8 @@ func (l *Log) StopCatchingUp() bool {
 	return waited
 }
 
-// checkpointName is the file of a checkpoint. A new leader may have to pass on one that it cannot install yet.
+// checkpointName returns the file name of a checkpoint. That may be in incomingDir, because a new leader may have to
+// serve a copied checkpoint that it cannot install yet.
 func (r *Replica) checkpointName(index uint64) string {
 	if index == r.incoming.Load() {
 		return path.Join(incomingDir, checkpointfile.Name(index))

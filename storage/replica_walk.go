@@ -27,10 +27,10 @@ type SegmentVersion struct {
 	Size, Removals int64  // see manifest.Segment
 }
 
-// WalkVersion passes the verified frames from index from to index to, which must be committed, to visit. It stops at the end
-// of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the last index
-// that it covered. If the segment is compacted, version identifies it; otherwise it is zero. Merged segments of other
-// ranges often have the same size.
+// WalkVersion passes the verified frames from index from to index to, which must be committed, to visit. It stops at
+// the end of the segment, at a concurrent truncation, or after a frame for which visit returns false, and returns the
+// last index that it covered. If the segment is compacted, version identifies it; otherwise it is zero. The version
+// includes the range of indexes, because merged segments of different ranges often have the same size.
 //
 // Ownership: a frame is valid during the call of visit. Errors: ErrNoFrame before Start; *CorruptError; those of the
 // disk.

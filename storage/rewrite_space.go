@@ -15,8 +15,8 @@ import (
 const (
 	// ampleFactor is the multiple of a segment's size that is enough for its rewrite, even if it has Kafka frames.
 	ampleFactor = 4
-	// slightGrowthShare divides the room into the growth that a rewrite may take from the reserve. Sparse frames are a
-	// little larger than others, and one such segment must not keep the later ones from shrinking.
+	// slightGrowthShare limits the growth that a rewrite may take from the reserve, to its room divided by this. Sparse
+	// frames are a little larger than others, and one such segment must not keep the later ones from shrinking.
 	slightGrowthShare = 16
 )
 
@@ -37,9 +37,9 @@ func (s *Store) spaceForRewrite() (rewriteSpace, error) {
 	return rewriteSpace{free: free, aboveReserve: above, room: max(above, free/2), minFree: min(free, reserve) / 4}, err
 }
 
-// takeTurn lets only one log at a time borrow from the reserve. If work on so many bytes may need the reserve, it waits
-// until no other log is using it. Otherwise each would plan with the same free space, and all would run out of it.
-// Unless it fails, the caller calls release.
+// takeTurn lets only one log at a time borrow from the reserve. If work on the given number of bytes may need the
+// reserve, it waits until no other log is using it. Otherwise each would plan with the same free space, and all would
+// run out of it. Unless it fails, the caller calls release.
 func (s *Store) takeTurn(ctx context.Context, bytes int64) (release func(), err error) {
 	space, err := s.spaceForRewrite()
 	if err != nil || bytes <= space.aboveReserve {
@@ -73,7 +73,7 @@ func (r rewriteSpace) checkGrowth(s input, size int64, archived bool) error {
 	return fmt.Errorf("%w: %d bytes free, and rewriting %s takes %d more because %s", s.log.store.errNoSpace(), r.free, s.walName(), gain, why)
 }
 
-// tooSmallFor returns the error of a rewrite of s that needs so many bytes at once.
+// tooSmallFor returns the error of a rewrite of s that needs the given number of bytes at once.
 func (r rewriteSpace) tooSmallFor(s *segment, bytes int64) error {
 	return fmt.Errorf("%w: %d bytes free, of which a rewrite may use %d, and %s needs %d", s.log.store.errNoSpace(), r.free, r.room, s.walName(), bytes)
 }
@@ -89,8 +89,9 @@ func (r rewriteSpace) checkWrite(s *segment, bytes int64) error {
 	return err
 }
 
-// writeBorrowing is WriteAt for a file that replaces others. The reserve file counts as free space for it, but refuses a
-// write that is large for what it has left. Such a write is repeated in parts.
+// writeBorrowing is WriteAt for a file that will replace others, and so may borrow from the reserve. The reserve file
+// releases no space for a write that is large compared with what is left of it, so such a write is repeated in smaller
+// parts.
 func (s *Store) writeBorrowing(f vfs.File, p []byte, pos int64) (int, error) {
 	n, err := f.WriteAt(p, pos)
 	if s.reserve == nil || !vfs.NoSpace(err) {

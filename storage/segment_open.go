@@ -77,7 +77,7 @@ func (v view) segmentWith(d *descriptors) openSegment {
 	return openSegment{d.owner, d, v.generation, end, sealed}
 }
 
-// checkCurrent is that of Log, for the view through which s was acquired.
+// checkCurrent calls Log.checkCurrent for the view through which s was acquired.
 func (s openSegment) checkCurrent() error { return s.log.checkCurrent(s.generation) }
 
 // release drops a reference that acquire took, and does the cleanup that had to wait for readers. The last reference

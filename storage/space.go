@@ -36,8 +36,8 @@ func (s *Store) Full() bool {
 	return s.full.Load()
 }
 
-// fullNow is Full that asks a disk which is nearly full. Fast producers would otherwise use up the reserve between two
-// regular checks.
+// fullNow is like Full, but asks the disk first if it is nearly full. Fast producers would otherwise use up the reserve
+// between two regular checks.
 func (s *Store) fullNow() bool {
 	if s.memory.size > 0 || s.lowSpace.Load() {
 		s.checkSpace()
@@ -50,8 +50,8 @@ func (s *Store) ReserveLeft() float64 {
 	return 1 - float64(s.reserveUsed.Load())/float64(s.opts.Reserve)
 }
 
-// ClaimReserve admits an AppendMixed of so many bytes if it leaves half of StoreOptions.Reserve. Unless it fails, the
-// caller calls release after the append.
+// ClaimReserve admits an AppendMixed of the given size if half of StoreOptions.Reserve stays free after it. Unless it
+// fails, the caller calls release after the append.
 //
 // Errors: ErrNoSpace.
 func (s *Store) ClaimReserve(bytes int64) (release func(), err error) {

@@ -63,7 +63,8 @@ func (s *Store) PressureOf(bytes int64) Pressure {
 	return PressureCritical
 }
 
-// ReaderPressure returns the Pressure of the records of readers in all logs, unless this log has only a small part in it.
+// ReaderPressure returns the Pressure of the records of readers in all logs, or PressureNone if this log contributes
+// little to it.
 func (l *Log) ReaderPressure() Pressure {
 	all := &l.store.readers
 	pressure := l.store.PressureOf(all.excess.Load())
@@ -73,8 +74,8 @@ func (l *Log) ReaderPressure() Pressure {
 	return pressure
 }
 
-// tooLargeToPrune reports whether the active segment has so many records of readers that a nearly full disk might have no
-// room to rewrite it with some of them; mu is held.
+// tooLargeToPrune reports whether the active segment has so many records of readers that a nearly full disk might have
+// no room to prune it, which writes a copy that keeps some of them; mu is held.
 func (l *Log) tooLargeToPrune() bool {
 	_, readers := l.active.counted()
 	size := l.store.readers.diskSize.Load()

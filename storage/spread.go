@@ -9,7 +9,7 @@ import (
 // one step at most. The pauses follow the time that the steps take, so no rate has to be configured for a disk.
 
 const (
-	// maxSpreadPause keeps a call that hung from delaying the work for as long again.
+	// maxSpreadPause limits a pause, so that a step that hung is not followed by an equally long pause.
 	maxSpreadPause = 50 * time.Millisecond
 
 	// spreadBytes is how much a SpreadWriter writes in one step.

@@ -22,8 +22,9 @@ type successor struct {
 	pos     int64 // file position of buf[0]
 }
 
-// create creates the file for the frames of old that follow after, up to end. Its id is first reserved in the manifest,
-// so that recovery does not mistake the unlisted file for a segment newer than the manifest. The caller calls complete.
+// create creates the file that will hold the frames of old in the range (after, end]. Its id is first reserved in the
+// manifest, so that recovery does not mistake the unlisted file for a segment newer than the manifest. The caller calls
+// complete.
 func (c *compaction) create(after End, end sealedEnd, old ...input) (_ *successor, err error) {
 	n := &successor{seg: c.replacementFor(after, end, old...), end: end}
 	if n.space, err = c.log.store.spaceForRewrite(); err != nil {
@@ -40,7 +41,7 @@ func (c *compaction) create(after End, end sealedEnd, old ...input) (_ *successo
 	return n, nil
 }
 
-// replacementFor returns the description of a segment that will hold the frames of old that follow after, up to end. It
+// replacementFor returns the description of a segment that will hold the frames of old in the range (after, end]. It
 // inherits their compaction state, and has no ID or files yet.
 func (c *compaction) replacementFor(after End, end sealedEnd, old ...input) *segment {
 	next := &segment{log: c.log, base: after.Offset, firstIndex: after.Index + 1, firstTS: end.firstTS, gaps: true, verified: true}
@@ -222,8 +223,8 @@ func (l *Log) inheritArchived(old, by []*segment) {
 	}
 }
 
-// publishRewritten shows readers a list of segments that has the new ones by; mu is held. The manifest must have it
-// already, or a crash would bring back records that readers have seen removed.
+// publishRewritten shows readers the new list of segments, which includes the rewritten segments by; mu is held. The
+// manifest must have that list already, or a crash would bring back records that readers have seen removed.
 func (l *Log) publishRewritten(list, by []*segment) {
 	l.gaps.Store(max(l.gaps.Load(), by[len(by)-1].sealed.Load().Offset))
 	l.files.Store(l.withSegments(list))

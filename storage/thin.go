@@ -29,8 +29,9 @@ func (c *compaction) thin(ctx context.Context) error {
 	return nil
 }
 
-// hasUnmarkedGaps reports whether a thinning must rewrite s only to set Removed.Thinned. Release 0.10.0 does not store that,
-// and followers adopt it only with a new version of the segment.
+// hasUnmarkedGaps reports whether a thinning must rewrite s only to set Removed.Thinned. That is needed for a segment
+// that release 0.10.0 has thinned, which did not store the field. Followers adopt the field only with a new version of
+// the segment.
 func (c *compaction) hasUnmarkedGaps(s input) bool {
 	return c.o.Expires && s.hasMessages() && !s.hasAllMessages() && s.removed.Thinned == 0
 }

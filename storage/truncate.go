@@ -237,7 +237,8 @@ func (l *Log) publishTruncation(next *fileSet, s openSegment, m mark) error {
 // rebuilt from its start. It returns nil if they cannot be trusted: the segment has damage, or its index is unreadable
 // or was never checked.
 func (s openSegment) entriesBefore(pos int64) (entries []index.Entry) {
-	// The flags of an active segment's index are trusted, and nothing has checked those of an older release's sealed one.
+	// The index of an active segment is trusted. That of a segment which an older release has sealed has no checksum, so
+	// its flags are unchecked until all frames are verified.
 	unchecked := s.sealed && s.indexSum.Load() == 0 && s.unverified.Load() != nil
 	if unchecked || len(s.damaged()) > 0 || index.Guard(func() { entries = s.indexPlace().Decode(s.index.Bytes()) }) != nil {
 		return nil

@@ -11,8 +11,9 @@ import (
 // Readers write to a log too: leases, acks, results and commits. Each segment counts those bytes apart, so that they need
 // not count toward the size limits that remove messages.
 
-// IsReaderRecord reports whether f is a control record that a user without the right to publish can cause. That includes
-// the records that follow a new segment, and transactions, which are stored in the topic that they read.
+// IsReaderRecord reports whether f is a control record that a user without the right to publish can cause. That
+// includes the records that the broker writes after starting a segment, and transactions, which are stored in the topic
+// that they read.
 func IsReaderRecord(f protocol.Frame) bool { return causedByReaders(f.Opcode()) }
 
 // causedByReaders reports whether a frame with this opcode counts as a reader's record, and so not toward the size
@@ -26,8 +27,9 @@ func causedByReaders(op protocol.ControlOpcode) bool {
 	return true
 }
 
-// readerCounter finds Usage.Readers of control records, in the order of the log. A TXN_RELAY record counts like what it
-// announces: messages, or a marker, which a reader causes by committing offsets in a transaction.
+// readerCounter computes Usage.Readers from control records, which it is given in log order. A TXN_RELAY record counts
+// as published if it announces messages. It counts as a reader's if it announces a transaction's marker, which a reader
+// causes by committing offsets in a transaction.
 type readerCounter struct {
 	relay int64 // the size of the previous record, if that is a TXN_RELAY
 }
@@ -65,7 +67,7 @@ type SegmentUsage struct {
 	Since      int64  // the append time of its first frame, ns since 1970; 0 while it is not sealed
 }
 
-// count adds frames of so many bytes to the segment's usage, of which readers bytes were caused by readers. Both sums
+// count adds frames of the given size to the segment's usage, of which readers bytes were caused by readers. Both sums
 // share one atomic word, so that they are always read together. The counted frames are always the last ones of the
 // segment.
 func (s *segment) count(bytes, readers int64) { s.usage.Add(uint64(bytes)<<32 | uint64(readers)) }

@@ -77,7 +77,7 @@ func segmentForOffset(list []*segment, offset uint64) *segment {
 	return list[positionForOffset(list, offset)]
 }
 
-// positionForOffset returns the position of segmentForOffset.
+// positionForOffset returns the position in list of the segment that segmentForOffset returns.
 func positionForOffset(list []*segment, offset uint64) int {
 	return max(0, sort.Search(len(list), func(i int) bool { return list[i].base > offset })-1)
 }
@@ -128,10 +128,10 @@ func (l *Log) view() view {
 // segments returns the present segments, for a caller that holds mu or needs no ends.
 func (l *Log) segments() []*segment { return l.files.Load().segments }
 
-// inArchive is segments for the archive.
+// inArchive returns the present archived segments.
 func (l *Log) inArchive() []*segment { return l.files.Load().archived }
 
-// withSegments returns the present file set with other segments; mu is held.
+// withSegments returns a copy of the present file set with its segments replaced; mu is held.
 func (l *Log) withSegments(segments []*segment) *fileSet {
 	f := l.files.Load()
 	return newFileSet(f.generation, segments, f.archived)
@@ -145,7 +145,7 @@ func (l *Log) nextGeneration(segments []*segment) *fileSet {
 	return newFileSet(f.generation+1, segments, f.archived)
 }
 
-// publishArchive shows readers other archived segments; mu is held.
+// publishArchive replaces the list of archived segments that readers see; mu is held.
 func (l *Log) publishArchive(archived []*segment) {
 	f := l.files.Load()
 	l.files.Store(newFileSet(f.generation, f.segments, archived))

@@ -15,7 +15,8 @@ const (
 // writeback passes journaled appends to the disk a range at a time. Otherwise they would stay in the page cache until
 // a checkpoint or a roll, and every flush of the journal would then wait behind all of them.
 //
-// Evenly loaded logs complete their ranges together, so ranges become due at no more than twice the journal's rate.
+// Evenly loaded logs complete their ranges at the same time. To avoid a burst of writes, complete ranges wait, and
+// become due at no more than twice the rate at which the journal takes bytes.
 //
 // Durability: none. StartWriteback can block while the disk is congested, but does not wait for the result, so the
 // segment's next flush still gets any write error.

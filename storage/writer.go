@@ -143,9 +143,9 @@ func (l *Log) advanceEnd(from, to mark, size int64, term uint32) (unflushed int6
 	return l.unsynced
 }
 
-// prepareTail makes the log ready for an append of size bytes and so many records, and returns the position at which to
-// write. It opens the active segment if needed. It starts a new segment (a roll) if one is due by size or age, or if
-// the index could not hold the append. An empty segment takes any append, since a roll would gain nothing.
+// prepareTail makes the log ready for an append of size bytes and the given number of records, and returns the position
+// at which to write. It opens the active segment if needed. It starts a new segment (a roll) if one is due by size or
+// age, or if the index could not hold the append. An empty segment takes any append, since a roll would gain nothing.
 func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 	if err := l.checkWritable(); err != nil {
 		return mark{}, err

@@ -33,8 +33,9 @@ import (
 //	pause   make appends wait
 //	cut     note the end of each log, resume, and wait until these ends are committed
 //
-// No node cuts before all have paused, and none resumes before it has cut. So whatever caused a frame of the backup
-// is in the backup too, whatever the clocks say. The files stay open until the client has read them.
+// No node cuts before all have paused, and none resumes before it has cut. So if one frame has caused another, the
+// backup never has the effect without its cause, even if the nodes' clocks differ. The files stay open until the client
+// has read them.
 
 // backupStepTimeout bounds hold and cut, in election timeouts.
 const backupStepTimeout = 10

@@ -59,7 +59,7 @@ func segmentDamage(ctx context.Context, f storage.ImageFile) error {
 }
 
 // codeOfFailedRead tells damage from a read that may succeed later. A file is damaged if it is shorter than it was at
-// the cut, or if it has been unreadable for longer than readers are asked to try again.
+// the cut, or if its reads have failed for so long that diskwatch no longer asks readers to try again.
 func codeOfFailedRead(err error) protocol.Code {
 	read, watched := errors.AsType[*diskwatch.ReadError](err)
 	lasting := watched && !read.Retry

@@ -334,7 +334,7 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	if plan.Disks != nil {
 		countsUneven = len(plan.PlanReplicas()) > 0
 	}
-	// Relief may move a replica that is too large to move for the counts.
+	// Relief, which frees a full disk, may move a replica that was found too large to move merely to even out the counts.
 	reliefPlan := plan
 	reliefPlan.Held = func(id meta.PartitionID) bool { return placed(id) || b.unfit[id].forSpace }
 	relieving, full := reliefPlan.PlanRelief()
@@ -403,7 +403,8 @@ func (b *balancer) balanceReplicas(c *conditions, topics []*meta.Topic, now time
 	return "are moving", true
 }
 
-// exception names, for the status, the first of the shifts that cannot be made, and why. It returns "" if there is none.
+// exception returns a clause for the status that names the first of the shifts (planned moves) that cannot be made, and
+// why. It returns "" if there is none.
 func (b *balancer) exception(shifts []meta.Shift) string {
 	for _, s := range shifts {
 		if why := b.unfit[s.PartitionID].why; why != "" {

@@ -31,7 +31,7 @@ type diskHistory struct {
 	latest, previous map[meta.NodeID]int64 // the least bytes in each of two periods
 }
 
-// sample adds a measurement that no move disturbs. period is the time for which a sample counts at least.
+// sample adds a measurement, which must be taken while no replica moves. Each one is remembered for at least period.
 func (h *diskHistory) sample(disks map[meta.NodeID]meta.Disk, now time.Time, period time.Duration) {
 	if h.began.IsZero() {
 		h.began = now
@@ -51,7 +51,8 @@ func (h *diskHistory) covers(d time.Duration, now time.Time) bool {
 	return !h.began.IsZero() && now.Sub(h.began) >= d
 }
 
-// steady divides the use of each disk that has a sample into what has stayed and what is recent.
+// steady changes each disk that has a sample, so that Used counts only the lowest recent amount of bytes that belong to
+// no replica. What is above that amount goes to Recent.
 func (h *diskHistory) steady(disks map[meta.NodeID]meta.Disk) {
 	for node, disk := range disks {
 		least, known := h.latest[node]
@@ -77,7 +78,8 @@ func otherBytes(disk meta.Disk) int64 {
 	return bytes
 }
 
-// steadyDisks returns the disks to plan with, or nil. Unless they are needed, it only forgets their history.
+// steadyDisks measures the disks, and returns them for planning after diskHistory.steady has adjusted them. If needed
+// is false or they cannot be measured, it forgets their history and returns nil.
 func (b *balancer) steadyDisks(c *conditions, needed bool, now time.Time) (disks map[meta.NodeID]meta.Disk, err error) {
 	if needed {
 		if disks, err = b.measureDisks(c); err != nil {

@@ -19,7 +19,7 @@ import (
 )
 
 // trialTransfers is how many leaderships of a round a node takes over first, to show that it can. It takes the rest all
-// at once, because workers pause until the last of a series of transfers.
+// at once, because workers pause until the last transfer of a series has ended.
 const trialTransfers = 4
 
 // BalanceMode says what the cluster balances by itself. The lowest mode among the reachable nodes applies.

@@ -16,10 +16,12 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// This build uses the features up to meta.BaseLevel without a check. So a directory gets that level before anything
-// else is written to it, and a cluster that has not reached it must stop as a whole for the upgrade.
+// This build uses the features up to meta.BaseLevel without checking that the cluster supports them. So that level is
+// recorded in a directory before anything else is written to it. To upgrade a cluster that has not reached the level,
+// all nodes must be stopped together.
 
-// ErrOldCluster is the error of New for a rolling upgrade of a cluster that is below meta.BaseLevel, and of joining one.
+// ErrOldCluster means that a cluster is below meta.BaseLevel. New returns it for a rolling upgrade of such a cluster,
+// and a node gets it when it joins one.
 var ErrOldCluster = errors.New("this cluster cannot be upgraded one node at a time")
 
 var errOldMember = errors.New("this member's cluster has not been upgraded yet, and nothing has changed: " +
@@ -53,7 +55,8 @@ func (f *bootstrapState) belowBase(disk vfs.FS) bool {
 	return f.Reached < meta.BaseLevel || sealed.EitherIsBelow(disk, clusterFile, clusterFileKind, clusterFileBaseVersion)
 }
 
-// raise records meta.BaseLevel in f and in CLUSTER, unless that has it. The caller holds the directory's lock.
+// raise records meta.BaseLevel in f and in the CLUSTER file, unless the file has that level already. The caller holds
+// the directory's lock.
 func (f *bootstrapState) raise(disk vfs.FS) error {
 	if !f.belowBase(disk) {
 		return nil
@@ -66,8 +69,8 @@ func (f *bootstrapState) raise(disk vfs.FS) error {
 	return nil
 }
 
-// raiseForStart raises the directory of a starting member, unless that would begin a rolling upgrade from below
-// meta.BaseLevel.
+// raiseForStart records meta.BaseLevel in the directory of a starting member. It refuses if that would begin a rolling
+// upgrade from below that level.
 func (o *Options) raiseForStart(self meta.NodeID, f *bootstrapState) (err error) {
 	if !f.belowBase(o.Disk) {
 		return nil
@@ -117,8 +120,8 @@ func (o *Options) refuseOldPeers(self meta.NodeID, f *bootstrapState) error {
 }
 
 // refuseOldCluster returns ErrOldCluster if the cluster that has just added this node, and has sent f, is below
-// meta.BaseLevel. Only that reply tells the level, so the node is a member by then. Its directory is left as that
-// release can open it.
+// meta.BaseLevel. Only that reply tells the level, so the node is a member by then. Its directory is left in a state
+// that the cluster's release can open.
 func (f *bootstrapState) refuseOldCluster(self meta.NodeID) error {
 	if f.Reached >= meta.BaseLevel {
 		return nil

@@ -19,7 +19,8 @@ import (
 const (
 	// changeTimeout bounds recording a move or a removal.
 	changeTimeout = 10 * time.Second
-	// minPrefix is how many digits of an id name a node here, so that "remove 3" cannot hit a node by accident.
+	// minPrefix is the fewest digits of an id by which a move or a removal may name a node, so that "remove 3" cannot hit
+	// a node by accident.
 	minPrefix = 4
 )
 
@@ -298,7 +299,7 @@ func planRemoval(s *meta.State, m *adminwire.Change, former []meta.Node, up, has
 	var c *meta.RemoveNode
 	what := "removal of a node started"
 	if m.Action != adminwire.CancelRemove {
-		// A removal in progress has had its confirmation.
+		// A removal that is already in progress needs no second confirmation.
 		c, err = s.PlanRemoval(node.ID, m.Action == adminwire.Shrink || node.Removing, up, hasSpace, room)
 	} else {
 		what = "removal of a node cancelled"

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
-// roomFor returns the room for the copies that a command starts. The metadata leader takes one command at a time, so
-// commands that were planned at the same time do not count on the same free space.
+// roomFor returns the nodes' free space, against which the new replicas of a command are checked. The metadata leader
+// takes one command at a time, so commands that were planned at the same time do not count on the same free space.
 func (n *Node) roomFor(ctx context.Context, c *meta.Command) *meta.Room {
 	var needed bool
 	n.read(func(s *meta.State) { needed = s.NeedsRoom(c) })
@@ -19,7 +19,7 @@ func (n *Node) roomFor(ctx context.Context, c *meta.Command) *meta.Room {
 	return n.askRoom(ctx)
 }
 
-// askRoom returns the room that the nodes have now.
+// askRoom asks the nodes for their free space, and returns what is left of it for new replicas.
 func (n *Node) askRoom(ctx context.Context) (room *meta.Room) {
 	spaces := n.askSpace(ctx)
 	n.read(func(s *meta.State) { room = s.Room(spaces) })

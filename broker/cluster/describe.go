@@ -56,7 +56,8 @@ func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters
 			p.Leaving = append(p.Leaving, row)
 			continue
 		}
-		// The end of a move that only adds replicas is not recorded while some node runs a version without moves.
+		// A move that only adds replicas counts as running only while one of them is not a voter yet. The metadata may not
+		// show its end, which is not recorded while some node runs a version without moves.
 		row.Joining = placement.Moving() && i < voters && !r.Voter
 		p.Moving = p.Moving || row.Joining
 		p.Replicas = append(p.Replicas, row)

@@ -26,10 +26,10 @@
 // That makes a move safe to cancel. One command plans the whole removal of a node, so a crash cannot leave it half
 // planned.
 //
-// Balancing evens out counts, and stores no plan. Every step lowers a sum of squared counts, so it ends and never
-// undoes itself. Traffic is not weighed, because it changes constantly. Bytes matter only on a disk that fills, because
-// evening them out would copy data whenever a log grows. The metadata leader checks the room for every move, so that
-// two moves cannot count on the same free space.
+// Balancing evens out counts, and stores no plan. Every step lowers a sum of squared counts, so balancing ends and
+// never undoes itself. Traffic is not weighed, because it changes constantly. Bytes matter only on a disk that fills,
+// because evening them out would copy data whenever a log grows. The metadata leader checks the room for every move, so
+// that two moves cannot count on the same free space.
 //
 // # Failures
 //
@@ -38,8 +38,8 @@
 // message.
 //
 // A directory that was restored from an older copy is consistent, so only other nodes can witness that rollback. The
-// check misses it if all witnesses are down. Closing that gap would keep three nodes from restarting one while another
-// is down.
+// check misses it if all witnesses are down. If a node waited for them, a cluster of three could not restart one node
+// while another is down.
 //
 // Replicas pull archives from each other apart from Raft, because an archive in the snapshot would keep a new replica
 // from voting for hours.

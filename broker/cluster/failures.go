@@ -26,7 +26,7 @@ const maxFailures = 5
 type failureHistory struct {
 	failures      []time.Time   // oldest first
 	stopping      bool          // it has announced an orderly stop
-	cooldown      time.Duration // that begins when it comes up
+	cooldown      time.Duration // begins when the node comes up again
 	cooldownUntil time.Time
 }
 

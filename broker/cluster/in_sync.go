@@ -10,7 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
-// laggardsAge is how long one survey serves TOPIC_REPLICAS, which every Kafka client causes and any user may send.
+// laggardsAge is how long the result of one survey is reused to answer TOPIC_REPLICAS. Every Kafka client causes that
+// request, and any user may send it.
 const laggardsAge = 5 * time.Second
 
 // laggards caches the replicas that are not in sync, which only their leaders know.

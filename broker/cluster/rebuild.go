@@ -32,7 +32,7 @@ const (
 	// the next leader has reported it if its disk has the same fault.
 	readErrorGrace = 15 * time.Second
 
-	// blockedReadGrace replaces it for a read that does not return. Network volumes pause for tens of seconds.
+	// blockedReadGrace replaces readErrorGrace for a read that does not return. Network volumes pause for tens of seconds.
 	blockedReadGrace = time.Minute
 )
 

@@ -12,7 +12,7 @@ import (
 
 // The PEERS file is a sealed file whose body is storedIPs as JSON. In a rolling restart, DNS may still have the old
 // addresses of all other nodes when the last one starts, and none of them knows that one's new address. The file only
-// saves that wait, so a node runs without it.
+// saves the wait for DNS, so a node also runs without it.
 const (
 	peersFile        = "PEERS"
 	peersFileKind    = "peers"

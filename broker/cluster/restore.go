@@ -129,7 +129,7 @@ func (n *Node) offerSeed(ctx context.Context, r *clusterapi.Restore, t *meta.Top
 	return wanted, n.backups.add(t.ID, offer.files)
 }
 
-// seedOffer is the files of a topic.
+// seedOffer collects the files of a restored topic that other nodes may copy.
 type seedOffer struct {
 	disk   vfs.FS
 	copied *atomic.Int64
@@ -154,7 +154,8 @@ func (o *seedOffer) add(dir string) (size int64, err error) {
 	return size, nil
 }
 
-// offeredFile is open only during a read, so a topic may have any number. A held backup calls no other method.
+// offeredFile is a file of a seed. It is open only during a read, so a topic may have any number of files. Only ReadAt
+// is implemented, because a held backup calls no other method.
 type offeredFile struct {
 	vfs.File
 	offer *seedOffer

@@ -151,9 +151,9 @@ func unknownTopic(name string) error {
 	return &protocol.Error{Code: protocol.UnknownTopic, Detail: "topic " + name}
 }
 
-// Restartable implements adminwire.Admin. Every group with a replica on this node must have a leader, and a majority
-// of its voters must be on other nodes, in sync, and able to store messages. A fault of the disk that this node shares
-// is no obstacle, since the restart may be its remedy.
+// Restartable implements adminwire.Admin. Every group with a replica on this node must have a leader, and a majority of
+// its voters must be on other nodes, in sync, and able to store messages. Another node's full or stalled disk is no
+// obstacle if this node's disk has the same fault, since the restart may be the remedy.
 func (n *Node) Restartable(ctx context.Context) error {
 	if err := n.syncForCheck(ctx); err != nil {
 		return err

@@ -43,7 +43,7 @@ func (p *Core) SampleQueues(dst []QueueSample, wait func() bool) []QueueSample {
 	}
 	needsScheduler := st.letterPair.stale() // the scheduler reconciles a pair that no request looks at
 	for _, q := range st.queues {
-		needsScheduler = needsScheduler || q.rewindIsDue() // one that release 0.8.0 stored may be due without a further record
+		needsScheduler = needsScheduler || q.rewindIsDue() // a rewind stored by 0.8.0 may be due with no record to start it
 		q.extend(end)
 		step := q.meter.Last(int(activity.Step/activity.Interval)-1, st.now)
 		counts, window := q.counts(), q.meter.Last(meter.PastIntervals, st.now)
@@ -79,7 +79,7 @@ const (
 // monitoring.
 func (p *Core) ReadQueue(generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
 	opened := p.openQueue(context.Background(), numbered(generation), asItIs)
-	held := p.tracker.Held() // first, so that a job whose transaction ends meanwhile is not missed
+	held := p.tracker.Held() // read first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.partLog.Ready()
 	if err != nil {
 		return r

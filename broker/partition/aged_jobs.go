@@ -6,8 +6,9 @@ import "github.com/millrace-mq/millrace/broker/catalog"
 // A job counts twice if both settings would have to be raised.
 type AgedJobs struct{ ByTTL, ByRetention uint64 }
 
-// CountAgedJobs adds the jobs of a restored partition that would expire at once. It leaves out those that were too old
-// already at the time cut of the backup, when the topic had the settings was. Times are in ns since 1970.
+// CountAgedJobs adds to aged the jobs of a restored partition that would expire at once. It leaves out the jobs that
+// were already too old when the backup was taken. cut is the time of the backup, and was holds the topic's settings at
+// that time. Times are in ns since 1970.
 func (p *Core) CountAgedJobs(aged *AgedJobs, was *catalog.Settings, cut, now int64) {
 	if p.partLog.Unavailable() != nil {
 		return

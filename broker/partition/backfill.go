@@ -42,7 +42,7 @@ type frameMark struct {
 	base, end uint64
 	lane      protocol.Lane
 	skip      bool // it is addressed to another queue, or was cancelled in this one
-	steps     bool // they are steps of the queue's own flows, which a rewind does not repeat
+	steps     bool // its messages are steps of the queue's own flows, which a rewind does not repeat
 }
 
 // markFor returns what the queue with that generation (ID) must know about a frame: its priority, and whether to skip

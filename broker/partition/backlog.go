@@ -48,7 +48,7 @@ func (q *queueState) countedBacklog(end uint64) (taken, ahead uint64) {
 	historyEnd, history := q.machine.History()
 	taken = c.Ready + c.Leased + c.Retrying - history
 	read := q.machine.End() + q.filter.Unrecorded()
-	if q.filter.Active() && read < historyEnd { // only the history keeps the filter from newer messages
+	if q.filter.Active() && read < historyEnd { // the filter is still reading history, which does not count
 		return taken, 0
 	}
 	return taken, end - min(end, max(read, historyEnd))

@@ -102,8 +102,8 @@ func (st *state) checkpointBody(d *producers.Locked) (body []byte) {
 }
 
 // Stateless reports whether the partition is a plain log, with no queues, groups or other state that a restart must
-// restore. Retention and compaction then need not wait for a checkpoint before they remove segments. Unnamed producers
-// count as state only if the caller is a compaction, which compacts says.
+// restore. Retention and compaction then need not wait for a checkpoint before they remove segments. compacts is true
+// if the caller is a compaction. Only then do unnamed producers count as state.
 func (st *state) Stateless(compacts bool) bool {
 	p := st.part
 	if st.ids.Table.Len() > 0 || st.leaderAcks.Used || p.tracker.InUse() {

@@ -20,7 +20,7 @@ func (p compactionHost) ForgetRemoved() {
 		return // the next compaction tries again
 	}
 	defer st.UnlockAll()
-	for _, q := range st.queues { // or they would count the gaps as lost messages
+	for _, q := range st.queues { // otherwise the queues would count the removed messages as lost
 		q.extend(p.partLog.Visible().Offset)
 	}
 	st.saved.Dirty = true

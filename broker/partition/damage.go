@@ -53,9 +53,9 @@ func (c *consumerState) firstVerified() uint16 {
 	return 2
 }
 
-// verifyRetries reads the granted messages from the attempt first on, so that the broker notices damage itself. It is
-// needed only for a detached consumer, which does not nack a damaged frame and would use up the attempts, and only if
-// another replica could take over.
+// verifyRetries reads the granted messages whose attempt number is at least first, so that the broker notices damage
+// itself. It is needed only for a detached consumer, which does not nack a damaged frame and would use up the attempts,
+// and only if another replica could take over.
 func (h *Consumer) verifyRetries(grants []protocol.Grant, first uint16) {
 	due := func(g protocol.Grant) bool { return g.Attempt >= first }
 	if !h.options.Detached || !slices.ContainsFunc(grants, due) {
@@ -114,8 +114,8 @@ func (q *queueState) refuseAfterDamage() error {
 // Damaged messages are marked as dead, removed ones as expired, and the rest are released without using an attempt. If
 // another replica may have the damaged frames intact, all are released, so that a new leader can deliver them.
 //
-// Errors: protocol.Throttled in that last case, and closing the consumer starts a handover; why, if it is any other
-// error; those of the log.
+// Errors: protocol.Throttled if another replica may have the frames, and closing the consumer then starts a handover;
+// why itself, if it reports neither damage nor removed messages; those of the log.
 func (h *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	p := h.queue.part
 	log, err := p.partLog.Ready()

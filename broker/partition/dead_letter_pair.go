@@ -17,8 +17,8 @@ import (
 type deadLetterPair struct {
 	letters, sqs *queueState // both nil unless both exist
 
-	// The offsets at which they may disagree: all after a recovery, because release 0.3.0 or a torn append may have
-	// left one behind.
+	// The offsets at which the two queues may disagree. After a recovery that is every offset, because release 0.3.0 or a
+	// torn append may have removed a letter from only one queue.
 	staleFrom, staleTo uint64
 
 	freedKeys bool // the consumers of sqs must be woken when the state's lock is released
@@ -124,8 +124,8 @@ func (pair *deadLetterPair) reconcile(q *queueState) {
 	pair.staleFrom, pair.staleTo = 0, 0
 }
 
-// hasExpiredJobs reports whether a job of the queue has ever run out of time. Its counts include those that were removed
-// on purpose.
+// hasExpiredJobs reports whether a job of the queue has ever run out of time. The count of expired jobs also includes
+// purged, cancelled and superseded ones, so those are subtracted.
 func (q *queueState) hasExpiredJobs() bool {
 	removed := q.machine.Withdrawals()
 	return q.machine.Counts().Expired > removed.Purged+removed.Cancelled+removed.Superseded

@@ -29,8 +29,8 @@ func (st *state) IDs() *ids.Window      { return st.ids }
 // rebuild has put the tickets that it took back in the queue.
 func (st *state) Version() int { return st.rebuilds }
 
-// AppendCancels appends CANCEL records that the caller has already applied to the delays, and notes them for those who
-// wait for the jobs.
+// AppendCancels appends CANCEL records that the caller has already applied to the delays, and wakes the clients that
+// wait for the cancelled jobs.
 func (st *state) AppendCancels(key []byte, records ...protocol.CancelRecord) (uint64, error) {
 	for i := range records {
 		st.mentionTicket(records[i].Index)
@@ -52,8 +52,8 @@ func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error)
 	return index, nil
 }
 
-// AppendIDMark records that one message of a delayed batch was cancelled, so that a repeat of its ID is told so. It returns
-// the index of the record, or 0 if the ID is not remembered for that ticket.
+// AppendIDMark records that one message of a delayed batch was cancelled, so that a producer that repeats the message's
+// ID learns of the cancellation. It returns the index of the record, or 0 if the ID is not remembered for that ticket.
 func (st *state) AppendIDMark(id []byte, ticket uint64) (uint64, error) {
 	at, found := st.ids.Table.Lookup(id)
 	if !found || at != idstate.Ticket|idstate.Position(ticket) {

@@ -46,8 +46,8 @@ var (
 	// asItIs is for work that the lag cannot affect, because it concerns settings or jobs that were already delivered. It is
 	// also for monitoring, which must not wait, and reports the lag instead. It cannot fail.
 	asItIs = freshness{use: unaffected}
-	// toCount is for counts, which estimate the messages of a backfill. Their callers hold a lock of the topic, so
-	// those that want exact counts call AwaitNewQueue before they take it.
+	// toCount is for counts, which estimate the messages of a backfill. Such requests hold a lock of the topic, so one
+	// that wants exact counts calls AwaitNewQueue before it takes that lock.
 	toCount = freshness{use: counting}
 	// toDeliver is for a consumer that joins. A receive that does not wait for messages must find those that exist.
 	toDeliver = freshness{use: delivering}
@@ -55,11 +55,13 @@ var (
 	toReport = freshness{use: reporting}
 )
 
-// toChange is for an action on the jobs before end. It would have no effect on those that the queue has not reached, and they
-// would run later. So this alone fails if the filter stays behind; the others examine one step at most.
+// toChange is for an action on the jobs before the offset end. The action would miss jobs that the queue has not
+// reached, and they would run later. So this is the only freshness that fails if the filter stays behind. The others
+// let the filter examine at most one step.
 func toChange(end uint64) freshness { return freshness{use: changing, end: end} }
 
-// queueID selects a queue by its generation, or by its name if that is 0. A request that waits must give the name.
+// queueID selects a queue by its generation, or by its name if the generation is 0. A request that waits must give the
+// name.
 type queueID struct {
 	generation uint32
 	name       string

@@ -18,7 +18,8 @@ import (
 )
 
 // This file applies a queue's filter to the jobs that entered before it was set; see filters.Backlog. The filter may be
-// a mistake, so those that do not match become dead letters, and stay in a queue that keeps none.
+// a mistake, so the jobs that do not match become dead letters. If the queue keeps no dead letters, they stay in the
+// queue.
 //
 // Only a user's confirmation discards them. That takes the same FILTER records as for new messages, about ranges that the
 // queue already has, so statuses and traces need nothing else.
@@ -41,7 +42,8 @@ func (q *queueState) backlogWaits() bool {
 	return q.spec.Settings.Paused() || q.machine.DyingCount() >= maxDyingUnmatched
 }
 
-// NextInBacklog passes over the settled messages, so that they are not read at all.
+// NextInBacklog returns the offsets of the queue's backlog that the scanner should examine next, if any are due. It
+// skips the settled messages at the start, so that they are not read at all.
 func (st *state) NextInBacklog(generation uint32) (from, end uint64, due bool) {
 	q := st.queues[generation]
 	q.extend(st.part.tracker.Stable().Offset)
@@ -105,8 +107,8 @@ func (q *queueState) examine(step *filters.BacklogStep) (unmatched []uint64) {
 	return slices.DeleteFunc(waiting, func(offset uint64) bool { return !decisions.Filtered(offset) })
 }
 
-// deadLetterUnmatched makes some waiting jobs of a step dead letters, and encodes that. A job that a rewind repeats has
-// finished once, so it needs no letter.
+// deadLetterUnmatched turns the unmatched jobs of a step into dead letters, and encodes those decisions for the log. A
+// job that a rewind repeats has finished once, so it needs no letter.
 func (q *queueState) deadLetterUnmatched(step *filters.BacklogStep, unmatched []uint64) {
 	st := q.state
 	var repeats []uint64
@@ -126,7 +128,7 @@ func (q *queueState) deadLetterUnmatched(step *filters.BacklogStep, unmatched []
 	st.encodeDecisions()
 }
 
-// discardUnmatched ends some waiting jobs of a step as filtered, encodes the FILTER record, and returns their number.
+// discardUnmatched ends the unmatched jobs of a step as filtered, encodes the FILTER record, and returns their number.
 func (q *queueState) discardUnmatched(step *filters.BacklogStep, unmatched []uint64) uint64 {
 	record, filtered := step.Record(unmatched)
 	if filtered == 0 {
@@ -139,8 +141,8 @@ func (q *queueState) discardUnmatched(step *filters.BacklogStep, unmatched []uin
 	return filtered
 }
 
-// dyingUnmatched returns the jobs of a step that a filter has rejected, and that still do not match. Their letters are not
-// written yet, which on a full disk can last.
+// dyingUnmatched returns the jobs of a step that a filter has rejected, and that still do not match. Their dead letters
+// are not written yet, and on a full disk that can take long.
 func (q *queueState) dyingUnmatched(step *filters.BacklogStep) (offsets []uint64) {
 	decisions := step.Decisions()
 	for base, end := range q.machine.DyingFor(queue.ReasonRejected+reasonUnmatched, decisions.Base, decisions.End()) {
@@ -210,15 +212,15 @@ type backlogFilter struct {
 	done      Purged
 }
 
-// FilterBacklog discards a queue's waiting jobs that do not match its filter, and those that wait for their letters for
-// that reason, within the scope of ctx. With preview it only counts them. After an error, the result covers the steps
-// that were appended.
+// FilterBacklog discards a queue's waiting jobs that do not match its filter, including those that the filter has
+// already rejected and whose dead letters are not written yet. It stops at the end that ctx carries; see package
+// binding. With preview it only counts them. After an error, the result covers the steps that were appended.
 func (p *Core) FilterBacklog(ctx context.Context, name string, preview bool) (Purged, error) {
 	log, err := p.partLog.Ready()
 	if err != nil {
 		return Purged{}, err
 	}
-	if p.partLog.Replicated() && p.partLog.Barrier(ctx) != nil { // a former leader may have a former filter
+	if p.partLog.Replicated() && p.partLog.Barrier(ctx) != nil { // a deposed leader may have an outdated filter
 		return Purged{}, clusterapi.ErrNotLeader
 	}
 	limit, err := binding.From(ctx).End(p.number)

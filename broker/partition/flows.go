@@ -28,8 +28,9 @@ func (p flowHost) WithQueue(name string, read func(q *flows.Queue)) error {
 	return nil
 }
 
-// ChangeQueue runs change on the flows of a queue under the lock, appends what it has decided, and returns the index to
-// wait for. The decisions are appended even if change fails, because the queue already includes them.
+// ChangeQueue runs change on the flows of a queue under the lock, appends the decisions that change has made, and
+// returns the index to wait for. The decisions are appended even if change fails, because the queue already includes
+// them.
 func (p flowHost) ChangeQueue(ctx context.Context, name string, change func(*flows.Queue) error) (uint64, error) {
 	q, err := p.openQueue(ctx, named(name), toChange(protocol.NoStop)).lockForAction(ctx, protocol.OpMessageCancel)
 	if err != nil {

@@ -7,11 +7,11 @@ import (
 )
 
 // foreignKeys lets a queue report that its limit for each key may be exceeded. The steps of a batch stay in one
-// partition, even if their keys belong to others, where the other jobs of those keys run unseen. While it has such
-// steps, the queue reports activity.RuleKeyLimit. Nothing is stored, because a queue reads all keys again after a
-// restart or a change of its settings.
+// partition, even if their keys belong to other partitions. Other jobs with those keys can run there without this
+// partition knowing. While the queue has such steps, it reports activity.RuleKeyLimit. Nothing is stored, because a
+// queue reads all keys again after a restart or a change of its settings.
 type foreignKeys struct {
-	end   uint64 // the offset after the last one
+	end   uint64 // the offset after the last such step
 	until int64  // steady time until which they are reported
 }
 

@@ -14,7 +14,7 @@ const longestExpiryPause = 10 * time.Minute
 
 // expiryCheck is what ExpireWaiting last saw of a queue, so that an idle backlog is not read again for every sample.
 type expiryCheck struct {
-	counts protocol.QueueCounts // before it expired any, so a sweep that reached its bound is continued
+	counts protocol.QueueCounts // taken before the sweep, so that a sweep that stopped early is repeated
 	ttl    time.Duration
 	next   int64 // when a message expires, ns since 1970
 }

@@ -70,12 +70,12 @@ func (p *Core) openStateForRun(r *ids.Run) (*state, error) {
 		if err != nil || r.Searched == p.topic.Settings().Partitions {
 			return st, err
 		}
-		st.Unlock() // a new partition may have been told meanwhile that this one lacks the IDs
+		st.Unlock() // the topic grew meanwhile, and a new partition may have stored the IDs
 	}
 }
 
-// Two partitions that get copies of a message at once can both give way. Each then waits for a random time, whose
-// limit doubles with every attempt, from firstClaimPause to lastClaimPause.
+// If two partitions get copies of a message at the same time, each may find the ID claimed by the other and back off.
+// Each then waits for a random time, whose limit doubles with every attempt, from firstClaimPause to lastClaimPause.
 const (
 	firstClaimPause = 2 * time.Millisecond
 	lastClaimPause  = 256 * time.Millisecond
@@ -84,7 +84,8 @@ const (
 var errIDsClaimed = &protocol.Error{Code: protocol.NoQuorum, Hint: "nothing was stored; send it again",
 	Detail: "another partition is still storing a message with one of these IDs"}
 
-// searchElsewhere checks the routing of a run, and notes its originals in other partitions while there can be any.
+// searchElsewhere checks that a run was sent to the right partition. As long as other partitions may still remember its
+// IDs, it also asks them, and notes in r the messages that they have already stored.
 func (p *Core) searchElsewhere(r *ids.Run) error {
 	if err := p.learnOfGrowth(r); err != nil {
 		return err
@@ -137,8 +138,9 @@ func (p *Core) KnowsPartitionCount() bool { return p.sharedIDs.CaughtUp.Load() }
 // ConfirmPartitionCount records that this node has caught up with the metadata since it began to lead the partition.
 func (p *Core) ConfirmPartitionCount() { p.sharedIDs.CaughtUp.Store(true) }
 
-// AnswerIDs answers a partition that is about to store messages with IDs, which is this one if isAsker. Unless the
-// answer is confirmed, it holds only after ConfirmIDs.
+// AnswerIDs tells a partition that is about to store messages which of their IDs this partition already has. isAsker is
+// true if the partition is asking itself. If confirmed is false, the answer may be used only after ConfirmIDs has
+// succeeded.
 func (p *Core) AnswerIDs(q ids.Query, isAsker bool) (answer ids.Answer, confirmed bool, err error) {
 	if err := p.partLog.Unavailable(); err != nil {
 		return answer, false, err
@@ -158,7 +160,7 @@ func (p *Core) AnswerIDs(q ids.Query, isAsker bool) (answer ids.Answer, confirme
 }
 
 // ConfirmIDs returns once an answer of AnswerIDs is safe to act on: no later leader can have stored one of the IDs, and
-// the originals are committed, if it found any.
+// any original messages are committed. found says whether the answer lists originals.
 func (p *Core) ConfirmIDs(ctx context.Context, found bool) error {
 	grownAt := p.topic.Settings().GrownAt
 	settled := ids.Settled(&p.partLog.Scope)

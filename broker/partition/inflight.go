@@ -171,8 +171,8 @@ func (rt *Runtime) RunSlots(ctx context.Context) {
 	}
 }
 
-// passOnSlot tells the first partition in the line, which may be this one, if a slot is free. That partition passes on
-// what it leaves.
+// passOnSlot checks whether the queue has a free slot, and if so tells the first partition that waits for one, which
+// may be this one. That partition in turn passes on the slots that it does not use.
 func (h *queueHandle) passOnSlot() {
 	p, place := h.part, h.peerAddress()
 	st := p.lockState()

@@ -31,9 +31,9 @@ func (q *queueState) tick(now int64) (more bool) {
 }
 
 // attemptLimits returns the function with which the state machine gets the jobs' own limits on attempts, from their
-// header x-max-attempts. It is called only for failed jobs, so jobs that succeed pay nothing for it. It fails while a
-// read error may still pass. After that, a job that cannot be read has the queue's limit. The caller closes the state's
-// reader afterwards.
+// header x-max-attempts. It is called only for failed jobs, so jobs that succeed pay nothing for it. The function fails
+// on a read error that may be temporary. If the error is permanent, the job gets the queue's limit. The caller closes
+// the state's reader afterwards.
 func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 	return func(base, end uint64) (queue.AttemptLimits, error) {
 		// A failing read can be slow, and the lock is held, so the cursor's first such error stands for all jobs.
@@ -57,7 +57,7 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 	}
 }
 
-// mayPass reports whether err is a read error after which clients are asked to try again.
+// mayPass reports whether err is a read error that may be temporary, after which clients are asked to try again.
 func mayPass(err error) bool {
 	return logread.IsDiskFailure(err) && code.Of(err).Code == protocol.Throttled
 }

@@ -97,8 +97,9 @@ func firstRecord(log *storage.Log, limit uint64) uint64 {
 	return limit
 }
 
-// assumeNoJobIndexes marks the job indexes as unknown up to the checkpoint, before its sections are read. If it has
-// none for them, lookups then search that whole part of the log. A rebuild keeps the indexes that it has.
+// assumeNoJobIndexes marks the job indexes as unknown up to the checkpoint, before its sections are read. If the
+// checkpoint has no section for the indexes, lookups then search that whole part of the log. A rebuild keeps the
+// indexes that it has.
 func (st *state) assumeNoJobIndexes() {
 	if st.rebuilds > 0 {
 		return

@@ -189,7 +189,8 @@ func (l *leasing) pick(credit int, filter queue.Filter) []protocol.Grant {
 	st := q.state
 	r := c.leaseRequest()
 	r.Credit = credit
-	// The ready messages may all have one key. What a share left of them would be of no use to the other consumers.
+	// A consumer that takes batches of one key is not limited to its share. All ready messages may have that key, and the
+	// other consumers could not lease those that it left.
 	if !filter.KeyBatches {
 		r.Credit = int(min(uint64(credit), q.consumerShare()))
 	}

@@ -32,8 +32,8 @@ func (p *Core) DyingEnd() (end uint64) {
 	return end
 }
 
-// StoreGroupLetters stores dead letters for the group member that owns the partition, and waits for their commit. m has
-// at least one, and their offsets ascend.
+// StoreGroupLetters stores dead letters for the group member that owns the partition, and waits for their commit. m
+// must have at least one item, and the offsets of its items must ascend.
 //
 // Errors: protocol.Fenced; protocol.OffsetOutOfRange; those of the dead-letter topic.
 func (p *Core) StoreGroupLetters(ctx context.Context, m *protocol.GroupDeadLetters) error {
@@ -53,7 +53,8 @@ func (p *Core) StoreGroupLetters(ctx context.Context, m *protocol.GroupDeadLette
 	return p.letterSender.SendForGroup(ctx, p.rt.DeadLetters, m, owns)
 }
 
-// ResumeGroup answers the group member that owns the partition, and is about to read from an offset of its own.
+// ResumeGroup answers a group member that owns the partition and is about to read from an offset that it has stored
+// itself. The reply says how far the log is intact, and lists the group's dead letters.
 //
 // Errors: protocol.Fenced; those of checkFreshStart, of the log and of the dead-letter topic.
 func (p *Core) ResumeGroup(ctx context.Context, m *protocol.GroupResume) (*protocol.GroupResumeReply, error) {
@@ -121,7 +122,8 @@ func (p letterHost) Generations() (list []uint32) {
 	return list
 }
 
-// Dying returns up to limit messages of a queue that wait for their dead letters, with where to send those.
+// Dying returns up to limit messages of a queue that wait for their dead letters, and the topic to which the letters
+// go.
 func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
 	st, err := p.openAvailable()
 	if err != nil {
@@ -228,8 +230,8 @@ func (p letterHost) FirstOpen() uint64 {
 	return 0
 }
 
-// Replace ends waiting dead letters as replaced by newer ones. It does not wait for the commit, because a letter that
-// returns can only repeat its job.
+// Replace ends waiting dead letters as replaced by newer ones. It does not wait for the commit, because if the change
+// is lost, the worst result is that the older letter's job runs again.
 func (p letterHost) Replace(ctx context.Context, list []letters.Replacement) error {
 	opened := p.openQueue(ctx, named(settingrules.DeadLetterQueue), toChange(protocol.NoStop))
 	q, err := opened.lockForAction(ctx, protocol.OpMessagePurge)

@@ -15,8 +15,8 @@ import (
 )
 
 // The functions of this file are the only source of a *state, and that is the only way to a *queueState, *consumerState
-// or *poolState. So their methods always run with the lock. Code that keeps a queue or a consumer without the lock has a
-// handle, and exchanges it after locking:
+// or *poolState. So their methods always run with the lock. Code that keeps a queue or a consumer without the lock
+// holds a handle, and gets the guarded value from it after locking:
 //
 //	st := p.lockState()
 //	defer st.Unlock()
@@ -74,8 +74,8 @@ func (p *Core) openState() (*state, error) {
 	return st, nil
 }
 
-// passingFailure is a rebuild that has failed on a read that may succeed later. Clients get the error of that read, after
-// which they try again, because that of an unavailable partition would end their workers.
+// passingFailure is a rebuild that has failed on a read that may succeed later. Clients get the error of that read, so
+// that they try again. The usual error for an unavailable partition would stop their workers.
 type passingFailure struct {
 	error
 	forClients *protocol.Error

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
-// This file decides whether a partition can do without the later messages of its keys, before a change of the topic sends
-// those to other partitions.
+// A change of a topic's settings can send keys to other partitions. This file decides whether that is safe, which it is
+// not while a partition has messages that must stay together with later ones of the same key.
 
 // publishersStopped is how long a partition must have had no message for its publishers to count as stopped. Running ones
 // do not all notice the change at once, and meanwhile send a key to two partitions.
@@ -32,9 +32,10 @@ func KeySetting(s protocol.SubscriptionSettings) string {
 	return ""
 }
 
-// CheckMovingKeys refuses the settings after, which move keys to other partitions, if the partition has messages that
-// must meet the later ones of their key: any message of a compacted topic, an unfinished job of a queue with a
-// KeySetting, or a message with a key that a group has yet to read. accepted waives the last two.
+// CheckMovingKeys checks a change of the topic that moves keys to other partitions; after holds the new settings. It
+// refuses the change if the partition has a message that must stay with the later ones of its key: any message of a
+// compacted topic, an unfinished job of a queue with a KeySetting, or a message with a key that a group has yet to
+// read. With accepted, the user waives the checks for queues or groups.
 //
 // Errors: protocol.BadRequest; those of the state.
 func (p *Core) CheckMovingKeys(after *catalog.Settings, accepted settingrules.Reordering) error {
@@ -181,7 +182,7 @@ type keyMapping struct {
 
 func keyMappingOf(s *catalog.Settings) keyMapping { return keyMapping{s.Partitions, s.KeyHash} }
 
-// keyMove is the mapping that the topic has had since a steady time, or longer. It is immutable.
+// keyMove says that the topic has had the mapping to at least since the steady time at. It is immutable.
 type keyMove struct {
 	to keyMapping
 	at int64
@@ -195,8 +196,9 @@ func (p *Core) noteKeyMapping(s *catalog.Settings) {
 	}
 }
 
-// delayMovedKeys makes the keys of a queue with key_rate wait for one interval from the time when they last moved. Keys
-// also move between the partitions that existed before, and a key's new partition does not know its last delivery.
+// delayMovedKeys keeps a queue within its key_rate after keys have moved between partitions. A key's new partition does
+// not know when the key was last delivered, so every key waits for one interval from the time of the move. Old
+// partitions do this too, because keys also move between them.
 func (q *queueState) delayMovedKeys() {
 	move := q.part.keyMove.Load()
 	if move == nil || move.to == q.keyMapping {

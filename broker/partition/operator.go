@@ -94,7 +94,7 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 			done++
 		}
 	}
-	// A crash must not keep a mark without its cancellation.
+	// The cancellations are encoded before the marks on their IDs, so that a crash cannot keep only a mark.
 	st.encodeDecisions()
 	marks := st.logCancelledIDs(cancelled, redriven)
 	index, ready, err := st.appendSettled(q)
@@ -136,8 +136,8 @@ func (p *Core) Act(ctx context.Context, op protocol.Opcode, m *jobwire.Selection
 	return report, nil
 }
 
-// refusePart unlocks the queue, with the decisions that locking it has made, and returns the refusal to purge a part of a
-// batch without the others.
+// refusePart returns the error for an attempt to purge one part of a batch without the others. It first appends the
+// decisions that lockForAction has made, and unlocks the queue.
 func (o openedQueue) refusePart(q *queueState, part uint64) error {
 	_, ready, err := q.state.appendSettled(q)
 	q.state.unlock(q)
@@ -150,8 +150,9 @@ func (o openedQueue) refusePart(q *queueState, part uint64) error {
 		Hint: fmt.Sprintf("cancel the flow's first job to end all of it, or end only this part with: millrace jobs cancel %s %s", display.ShellWord(o.id.name), at)}
 }
 
-// lockForAction is lockBound that also applies the TTL and the setting latest. A job that an operator ends has then replaced
-// the older ones of its key. Reading the keys of a long backlog releases the lock between its steps.
+// lockForAction is lockBound that also applies the TTL and the setting latest. So by the time an operator ends a job,
+// that job has already replaced the older ones of its key. Reading the keys of a long backlog releases the lock between
+// its steps.
 func (o openedQueue) lockForAction(ctx context.Context, op protocol.Opcode) (*queueState, error) {
 	for {
 		q, err := o.lockBound(ctx)

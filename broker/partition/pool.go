@@ -374,7 +374,8 @@ func (pc *poolState) dropTurn() bool {
 	return had
 }
 
-// PassTurn lets another consumer be told of the messages that this one was told of and has not requested.
+// PassTurn gives up the consumer's turn when its client has not requested the jobs that it was told of. Another
+// consumer is then told of them.
 func (h *PoolConsumer) PassTurn() {
 	st := h.consumer.queue.part.lockState()
 	pc := h.consumer.locked.In(st).pool

@@ -27,11 +27,12 @@ const (
 type predecessor struct {
 	name string
 
-	// The jobs that it has finished, if it had a disconnect_timeout. That removes a queue without asking, so the
-	// successor gets the other jobs. After a confirmed removal, it starts at the time of the removal instead.
+	// The jobs that the queue had finished. They are kept only if it had a disconnect_timeout, which removes a queue
+	// without asking anybody, so its successor must get the other jobs. After a removal that a user has confirmed, the
+	// successor starts at the time of the removal instead.
 	from     protocol.Position // where the queue began
-	floor    uint64            // all jobs before it
-	finished flow.Ranges       // the later ones
+	floor    uint64            // all jobs before this offset had finished
+	finished flow.Ranges       // the finished jobs after floor
 
 	cancelled []uint64 // ascending: the dead jobs that were cancelled, whose letters a redrive must leave
 }
@@ -84,11 +85,12 @@ func (q *queueState) finishedAfterFloor() (finished flow.Ranges) {
 	return finished
 }
 
-// continuedBy returns the removed queue whose finished jobs a new queue must leave out, or the zero value. A start that
-// the user has named is obeyed.
+// continuedBy returns the removed queue whose finished jobs a new queue must leave out, or the zero value. If the user
+// has chosen where the new queue starts, nothing is left out.
 func (list predecessors) continuedBy(spec *protocol.SubscriptionSpec) predecessor {
 	p := list.named(spec.Name)
-	// The broker gives both queues the time at which a still earlier one was removed.
+	// A start time that equals the predecessor's is not the user's choice. The broker gave it to both queues, and it is
+	// the time at which a still earlier queue was removed.
 	inheritsStart := spec.From.Kind == protocol.PositionTime && spec.From == p.from
 	if settingrules.NamesStart(spec) && !inheritsStart {
 		return predecessor{}

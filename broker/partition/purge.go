@@ -14,7 +14,7 @@ import (
 // purgeStep bounds the offsets that a purge settles while it holds the state's lock.
 const purgeStep = 1 << 18
 
-// cancelStep bounds the delayed batches that it cancels meanwhile.
+// cancelStep bounds the delayed batches that a purge cancels while it holds that lock.
 const cancelStep = 1024
 
 // Purged is the progress of a purge.
@@ -31,7 +31,7 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 	if err != nil {
 		return done, err
 	}
-	opened := p.openQueue(ctx, named(name), toChange(0)) // now, so that a long backfill refuses it before it cancels anything
+	opened := p.openQueue(ctx, named(name), toChange(0)) // wait for a backfill now, so that a timeout cancels nothing
 	if opened.err != nil {
 		return done, opened.err
 	}
@@ -64,7 +64,7 @@ func (p *Core) Purge(ctx context.Context, name string, delayed bool) (done Purge
 
 // QueueContent previews Purge and the deletion of a queue. Like Purge, it lets the queue take the readable messages,
 // and every unsettled one is then a job that Purge settles. It does not wait for a backfill or a filter, because a
-// deletion must be possible while those fail. It reports what they have left instead.
+// deletion must be possible while those fail. Instead it reports how many messages they have not reached yet.
 func (p *Core) QueueContent(ctx context.Context, name string, batches bool) (c settingrules.QueueContent, err error) {
 	if err := p.partLog.Unavailable(); err != nil {
 		return c, err

@@ -76,7 +76,7 @@ type queueState struct {
 	idMarks      []idstate.Mark // of the dead jobs that ChangeQueue is cancelling
 
 	leftOutSearch *leftOutSearch // nil = none is running; the queue leases nothing meanwhile
-	leftOut       flow.Ranges    // what it has found, by their first offsets, as far as the queue has not reached them
+	leftOut       flow.Ranges    // what that search found and the queue has not reached yet, sorted by first offset
 
 	reported   queue.Memory // what the budget was last told
 	overdrawn  bool         // the last answer of lacksRoomForLeases

@@ -13,8 +13,8 @@ import (
 // This file applies a queue's rate, its limit on jobs in a given time. One token allows one job. With several
 // partitions the tokens come from a bucket that partition 0 keeps, and each partition holds a small reserve of them.
 
-// hasAnyRate reports whether the queue has the setting rate or key_rate. The state machine applies the second, but both
-// need a job to start soon after it is leased.
+// hasAnyRate reports whether the queue has the setting rate or key_rate. The state machine applies key_rate, but both
+// settings need a job to start soon after it is leased.
 func (h *queueHandle) hasAnyRate() bool { return h.rated.Load() || h.keyRated.Load() }
 
 // sharesRate reports whether the queue's rate is enforced by one token bucket for all partitions, which partition 0

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// cronHost is the recurring.Host of a partition. Its recurring.Locked is the state.
+// cronHost is the cron.Host of a partition. Its cron.Locked is the state.
 type cronHost struct{ p *Core }
 
 func (h cronHost) OpenAvailable() (cron.Locked, error) { return h.p.openAvailable() }

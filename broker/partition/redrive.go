@@ -14,9 +14,9 @@ import (
 // is told to skip it when it is appended, and again on replay. A redrive for all queues names the one that failed the job,
 // whose filter then lets it pass.
 
-// checkRedriven checks a publish that has dead letters redriven to a particular queue or group, and refuses it if that
-// would not get them. The addressee is named in a frame's ticket field, so other runs pass at once, and st may be nil
-// for them.
+// checkRedriven checks a publish that redrives dead letters to a particular queue or group, and refuses it if that
+// queue or group would not get them. The addressee is named in a frame's ticket field, so other runs pass at once, and
+// st may be nil for them.
 func (st *state) checkRedriven(runs []storage.Entry) error {
 	if flagsOf(runs)&protocol.FlagTicket == 0 {
 		return nil

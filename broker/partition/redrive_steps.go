@@ -95,8 +95,8 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, prelude pro
 	st.saved.Dirty, st.copiesArrived = true, true
 }
 
-// skipEarlierCopies hides the copies of the other queues' steps from a new queue. They need not have a mark that its
-// backfill could find.
+// skipEarlierCopies hides the copies of the other queues' steps from a new queue. The queue's backfill could miss them,
+// because their frames need not be marked.
 func (q *queueState) skipEarlierCopies() {
 	if q.part.partLog.Compacts() { // a copy may have replaced its original
 		return

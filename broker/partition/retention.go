@@ -74,7 +74,8 @@ func (p retentionHost) Expire(ctx context.Context, end uint64, retire bool) (adv
 	floors := make(map[*queueState]uint64)
 	var withReady []*queueHandle
 	for _, q := range st.queues {
-		// A queue that keeps no expired messages can still owe dead letters for some, the first of which is owed.
+		// Even a queue that does not turn expired messages into dead letters can still owe letters for some messages. owed is
+		// the offset of the first such message.
 		owed, owes := q.machine.FirstOwed()
 		if retire && !owes && !q.machine.KeepsExpired() {
 			continue

@@ -23,7 +23,7 @@ type Rewound struct {
 
 // Rewind makes a queue deliver its messages again from a position, as far as they existed when the request was issued
 // (see package binding). The replay begins when the queue's running jobs have ended. With preview it only counts the
-// messages. That means reading them, which stops at countUntil, a steady time from RewindCountDeadline.
+// messages. Counting reads the messages, and stops at countUntil, a steady time from RewindCountDeadline.
 func (p *Core) Rewind(ctx context.Context, name string, to protocol.Position, preview bool, countUntil int64) (done Rewound, err error) {
 	log, err := p.partLog.Ready()
 	if err != nil {

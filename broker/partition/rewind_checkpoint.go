@@ -21,7 +21,7 @@ import (
 func (st *state) saveReplays(dst []byte) []byte {
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
 		q := st.queues[generation]
-		// Neither a backfill nor the filter will need them again.
+		// The queue has passed its unfinished jobs, so neither a backfill nor the filter needs that list again.
 		if !q.awaitsMessages() && q.machine.End() >= q.rewinds.unfinishedEnd() {
 			q.rewinds.unfinished = nil
 		}

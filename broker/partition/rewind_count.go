@@ -106,7 +106,8 @@ func (s *countStep) read(p *Core, end uint64) (err error) {
 	return nil
 }
 
-// examine leaves out what the backfill skips in a frame, and the records that compaction has removed from it.
+// examine adds to s.leftOut the messages of a frame that a backfill would skip, and those that compaction has removed
+// from the frame.
 func (s *countStep) examine(p *Core, f protocol.Frame) {
 	for _, m := range p.appendMarks(nil, s.generation, s.name, f) {
 		if m.skip || m.steps {
@@ -127,7 +128,8 @@ func (s *countStep) examine(p *Core, f protocol.Frame) {
 	}
 }
 
-// settledAmong counts the settled offsets that a step leaves out, and the settled copies of dead steps in its range.
+// settledAmong counts the settled offsets in the range of s that a replay would leave out: those in s.leftOut, and the
+// redriven copies of dead steps of flows.
 func (q *queueState) settledAmong(s *countStep) (settled uint64) {
 	for copies := range q.state.copiesOfSteps() {
 		if copies.Base < s.to && copies.End > s.from {

@@ -15,11 +15,12 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// A replay leaves out cancelled work, and the redriven copies of jobs that it delivers itself. Only the log knows those,
-// so a rewound queue leases nothing until a search has found them. They are then taken out by the records of a
-// withdrawal, so that recovery needs no search to reach the same state.
+// The replay of a rewind leaves out cancelled work. It also leaves out the redriven copy of a job if it delivers the
+// original. Only the log shows which jobs these are, so a rewound queue leases nothing until a search has found them.
+// They are then taken out with the same records that withdraw a rewind, so that recovery needs no search to reach the
+// same state.
 //
-// Cancelled work is a job that was cancelled itself, as a redriven copy, or in a later step of its flow. The
+// A job counts as cancelled work if the job itself, its redriven copy, or a later step of its flow was cancelled. The
 // cancellations of a removed queue of the same name count too.
 
 // maxDeadContents bounds the dead jobs that a search remembers. The copies of further ones are replayed too.
@@ -161,8 +162,9 @@ func (s *leftOutSearch) leaveOut(generation uint32, offset uint64) {
 	s.found[generation] = s.found[generation].Add(flow.Range{Base: offset, End: offset + 1})
 }
 
-// noteCancelled leaves out cancelled jobs, with the earlier jobs whose replay would do their work after all. A purge
-// cancels batches too, but purged work is replayed.
+// noteCancelled leaves out cancelled jobs. If such a job is a step or a redriven copy, it also leaves out the first job
+// of the flow or the original, because replaying that would do the cancelled work after all. A purge cancels batches
+// too, but purged work is replayed.
 func (s *leftOutSearch) noteCancelled(generation uint32, jobs flow.Range, reason string, messages *logread.Cursor) {
 	if flows.CancelledByPurge(reason) {
 		return
@@ -202,7 +204,8 @@ func (s *leftOutSearch) leaveOutFlow(generation uint32, o flow.Origin) {
 	}
 }
 
-// leaveOutOriginal leaves out the dead job of which the one at offset is a copy, if there is any.
+// leaveOutOriginal leaves out the original of the job at offset, if that job is a redriven copy. The original may
+// itself be a copy, so it follows the whole chain.
 func (s *leftOutSearch) leaveOutOriginal(generation uint32, offset uint64) {
 	for original, isCopy := s.originals[offset]; isCopy; original, isCopy = s.originals[original] {
 		s.leaveOut(generation, original)
@@ -268,7 +271,7 @@ func (h *queueHandle) endLeftOutSearch(s *leftOutSearch) error {
 // withdrawLeftOut takes the jobs that the search has found out of the replay, as far as the queue has reached them. It
 // precedes each lease, and leaves its records in state.out.
 func (q *queueState) withdrawLeftOut() {
-	// The record would also call off a later rewind, which has a search of its own.
+	// A later rewind is waiting to begin, and a withdrawal record would cancel it. That rewind will have its own search.
 	if q.rewinds.waits {
 		return
 	}

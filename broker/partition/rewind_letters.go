@@ -10,11 +10,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A dead letter can be refused for any time, so a replay begins without waiting for it. A dying job is replayed wherever a
-// dead one would be. The others become dying again when the new machine takes them, and then get their letters.
+// A dead-letter topic can refuse letters indefinitely, so a rewind does not wait for the letters of dying jobs. A dying
+// job is replayed if a dead job in its place would be. The other dying jobs become dying again when the new state
+// machine takes them, and then get their letters.
 //
-// A replayed one also becomes dying again if it would leave the queue without a run. The machine sees to that where it
-// decides and logs the end, as for an expiry. After a FILTER record or a withdrawal, it follows from that record.
+// A replayed job also becomes dying again if it is about to leave the queue without having run. If the state machine
+// decides that end, as for an expiry, it makes the job dying itself. If a FILTER record or a withdrawal ends the job,
+// applying that record does it.
 
 // death is a range of messages that was dying when a replay began.
 type death struct {
@@ -119,7 +121,7 @@ func (q *queueState) collectDeaths(from uint64) (list deaths) {
 	list.keep(0, from)
 	list = append(list, q.waitingDeaths()...)
 	list.sort()
-	unreached := w.deaths.splitAt(q.machine.End()) // by the previous replay, whose filter is behind
+	unreached := w.deaths.splitAt(q.machine.End()) // not reached yet by the previous replay, whose filter is behind
 	return append(list, w.deaths[unreached:]...)
 }
 
@@ -157,8 +159,8 @@ func (q *queueState) resumeDeaths(base, end uint64) {
 	q.resumeDeathsIf(base, end, func(death) bool { return true })
 }
 
-// resumeDeathsIf makes the messages of [base, end) dying again whose range satisfies applies, and requests their
-// letters.
+// resumeDeathsIf makes messages of [base, end) dying again, and requests their letters. It covers the ranges of deaths
+// for which applies returns true.
 func (q *queueState) resumeDeathsIf(base, end uint64, applies func(death) bool) {
 	list := q.rewinds.deaths
 	for _, d := range list[list.firstAfter(base):] {

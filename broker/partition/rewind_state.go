@@ -87,7 +87,8 @@ func (q *queueState) unreachedJobs() uint64 {
 }
 
 // passUnfinished changes a FILTER record of a replay so that it lets in the jobs that were waiting before the rewind.
-// They may have entered under another filter, and have never finished. Dying jobs have, and are owed their letters.
+// They may have entered under another filter, and have never finished. Dying jobs are not let in, because they have
+// finished and are only owed their letters.
 func (w *rewinds) passUnfinished(r *protocol.FilterRecord) {
 	unfinished := w.unfinishedFrom(r.Base)
 	if len(unfinished) == 0 || unfinished[0].Base >= r.End() {
@@ -182,7 +183,7 @@ func (st *state) replayRewind(f protocol.Frame) error {
 func (q *queueState) beginRewind(r *protocol.RewindRecord, index uint64) {
 	st, w := q.state, &q.rewinds
 	parents := q.flows.Batches.ActiveParents(q.machine)
-	unreached := w.unfinishedFrom(r.End) // by the previous replay, whose filter is behind
+	unreached := w.unfinishedFrom(r.End) // not reached yet by the previous replay, whose filter is behind
 	w.unfinished = nil
 	for base, end := range q.machine.UnsettledRanges(r.From, r.End) {
 		w.unfinished = w.unfinished.Add(flow.Range{Base: base, End: end})

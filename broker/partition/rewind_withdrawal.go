@@ -26,9 +26,9 @@ type withdrawal struct {
 	done    Withdrawn
 }
 
-// WithdrawRewind undoes a rewind, within the scope of ctx. It cancels one that has not begun, and takes out of the
-// queue the replayed jobs that had already finished once and are still waiting. After an error, the result covers the
-// steps that were appended.
+// WithdrawRewind undoes the rewinds that were requested before this request was issued (see package binding). It
+// cancels a rewind that has not begun, and takes out of the queue the replayed jobs that had already finished once and
+// are still waiting. After an error, the result covers the steps that were appended.
 //
 // It appends no SETTLE record, so the status of such a job is that of its last run again.
 func (p *Core) WithdrawRewind(ctx context.Context, name string, preview bool) (Withdrawn, error) {
@@ -163,7 +163,7 @@ func (q *queueState) applyWithdrawal(r *protocol.RewindRecord) {
 	}
 }
 
-// nextRepeat returns the first offset from another on that a replay may deliver although its job had finished.
+// nextRepeat returns the first offset at or after from whose job a replay may deliver although it had already finished.
 func (q *queueState) nextRepeat(from uint64) (offset uint64, found bool) {
 	for base := range q.machine.Repeats(from, math.MaxUint64) {
 		return base, true

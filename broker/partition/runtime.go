@@ -78,18 +78,21 @@ type Topic interface {
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
 	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)
-	// LetterFate calls jobs.Finder.FindLetterFate where the topic with that name, if there is one, may have the letter.
+	// LetterFate calls jobs.Finder.FindLetterFate in the dead-letter topic with that name, if it exists, wherever the
+	// letter may be stored.
 	LetterFate(ctx context.Context, name string, d jobs.Death) (jobs.LetterFate, error)
-	// FindLetterPage calls letters.Receiver.FindPage where the topic with that name, if any, may have the letters.
+	// FindLetterPage calls letters.Receiver.FindPage in the dead-letter topic with that name, if it exists, wherever the
+	// letters may be stored.
 	FindLetterPage(ctx context.Context, name string, q *letters.PageQuery) (letters.Page, error)
 	// Restored returns when partition n came from a backup, in ns since 1970, or 0. No owner epoch in that backup is above
 	// formerEpochs.
 	Restored(n uint32) (at int64, formerEpochs uint32)
 	// FlowHops calls jobs.Finder.FindHops on the partition of some jobs, which may belong to another topic.
 	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]logindex.FlowHop, error)
-	// AppendOccurrences calls recurring.Service.AppendOccurrences on partition n of this topic.
+	// AppendOccurrences calls cron.Service.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
-	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on the partition asker, and on those below among.
+	// AskForIDs calls Core.AnswerIDs and Core.ConfirmIDs on the partition with the number asker, and on all partitions
+	// whose numbers are less than among.
 	AskForIDs(asker uint32, among int, q ids.Query) (ids.Answer, error)
 	// CatchUp brings this node's copy of the cluster's metadata up to date. Just after a failure, it fails without trying.
 	CatchUp(ctx context.Context) error

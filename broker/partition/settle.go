@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-// Settle applies the items in order and lists the refused ones in reply. The others are in the log up to index, which
-// is 0 if nothing was appended.
+// Settle applies the items in order and lists the refused ones in reply. index is where the records of the accepted
+// items end in the log, or 0 if nothing was appended.
 //
 // The queue changes first, and one append then records all items. If that fails, the queue is rebuilt without them.
 //

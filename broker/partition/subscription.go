@@ -24,7 +24,8 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		return 0, err
 	}
 	if r.Action == protocol.SubscriptionAltered && r.Spec.Match != "" {
-		// A replay may have given the queue all that is written, so a first filter can begin only after that.
+		// After a replay of the log, the queue may already have every written message, so its first filter can apply only to
+		// later ones.
 		r = new(*r)
 		r.Start = p.log.Written().Offset
 		r.At = max(uint64(p.rt.Now()), r.At+1) // see filtersBacklog
@@ -34,7 +35,7 @@ func (p *Core) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, error)
 		r.Start = max(r.Start, st.predecessors.continuedBy(&r.Spec).floor)
 	}
 	index, changed, removed, err := st.appendSubscription(r)
-	if changed != nil && err == nil { // the topic may have a thousand others, which are as before
+	if changed != nil && err == nil { // only this queue has changed, and the topic may have a thousand
 		st.measureSmallState()
 		st.unlock(changed)
 	} else {
@@ -139,8 +140,8 @@ func (st *state) applySubscription(r *protocol.SubscriptionRecord, at storage.En
 }
 
 // filtersBacklog reports whether the filter in the record of a change applies to the waiting jobs. Releases up to 0.9.0
-// kept those, so their replay must end none. Their records have the time of the queue's creation, and not of the change.
-// So has the record that 0.10.0 wrote for a user who may not remove jobs.
+// kept those jobs, so replaying their records must not end any. Such a record is recognized by its time, which is that
+// of the queue's creation instead of the change. Release 0.10.0 wrote the same time for a user who may not remove jobs.
 func (q *queueState) filtersBacklog(change *protocol.SubscriptionRecord) bool {
 	return change.At > q.created
 }
@@ -260,7 +261,7 @@ func (p *Core) Subscriptions() (live map[uint32]protocol.SubscriptionRecord, rem
 	return live, slices.Clone(st.removed), st.newest
 }
 
-// NewestGeneration returns the last result of Subscriptions, in constant time.
+// NewestGeneration returns the highest generation that the log has seen. Unlike Subscriptions, it takes constant time.
 func (p *Core) NewestGeneration() uint32 {
 	st := p.lockState()
 	defer st.Unlock()

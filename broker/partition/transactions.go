@@ -14,22 +14,22 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// transactionHost is the transactions.Host of a partition. Its transactions.Locked is the state.
+// transactionHost is the txncommit.Host of a partition. Its txncommit.Locked is the state.
 type transactionHost struct{ p *Core }
 
 func (h transactionHost) OpenAvailable() (txncommit.Locked, error) { return h.p.openAvailable() }
 func (h transactionHost) Lock() txncommit.Locked                   { return h.p.lockState() }
 
-// coordinatorHost is the coordinator.Host of a partition. Its coordinator.Locked is the state.
+// coordinatorHost is the txnid.Host of a partition. Its txnid.Locked is the state.
 type coordinatorHost struct{ p *Core }
 
 func (h coordinatorHost) OpenAvailable() (txnid.Locked, error) { return h.p.openAvailable() }
 func (h coordinatorHost) Lock() txnid.Locked                   { return h.p.lockState() }
 
-// Transactions gives package transactions its part of the locked state.
+// Transactions gives package txncommit its part of the locked state.
 func (st *state) Transactions() *txncommit.State { return &st.transactions }
 
-// Coordinator gives package coordinator its part of the locked state: the table of transactional IDs.
+// Coordinator gives package txnid its part of the locked state: the table of transactional IDs.
 func (st *state) Coordinator() *txnid.State { return &st.coordinator }
 
 // ApplyReceived applies a frame that a transaction has just stored in this partition, in the same way as recovery
@@ -111,7 +111,7 @@ func (st *state) NoteRefusedAcks(m *txn.Request, err error) error {
 	return st.part.noteRefused(q.generation, activity.OfSettlement, err, txn.TargetTopics(m.Outputs)...)
 }
 
-// ackedQueue is a transactions.AckedQueue.
+// ackedQueue is a txncommit.AckedQueue.
 type ackedQueue struct{ *queueState }
 
 // Unlock releases the state's lock after a transaction has acked jobs of the queue. The acks may have freed keys or

@@ -32,7 +32,8 @@ func (p *Core) QueueOutcomes(generations []uint32) map[string]settingrules.Outco
 	return st.queueOutcomes(generations)
 }
 
-// queueOutcomes does not wait for a queue's backfill or filter, so that one queue cannot delay a list.
+// queueOutcomes is QueueOutcomes for the locked state. It does not wait for a queue's backfill or filter, so that one
+// queue cannot delay a list.
 func (st *state) queueOutcomes(generations []uint32) map[string]settingrules.Outcomes {
 	byName := make(map[string]settingrules.Outcomes)
 	for _, generation := range generations {

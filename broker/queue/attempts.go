@@ -26,7 +26,7 @@ func (read LimitReader) of(base, end uint64) (AttemptLimits, error) {
 	return read(base, end)
 }
 
-// read is the LimitReader of limits that are always known.
+// read adapts own to a LimitReader that never fails.
 func (own AttemptLimits) read(_, _ uint64) (AttemptLimits, error) { return own, nil }
 
 // limitOf returns the limit on attempts of the message at base: its own limit if it has one, and otherwise the queue's.
@@ -71,10 +71,12 @@ func purposeOf(topic string, spec *protocol.SubscriptionSpec) purpose {
 	return forJobs
 }
 
-// AttemptLimit returns the limit on attempts of a message whose own limit is own. 0 means none for both.
+// AttemptLimit returns the limit on attempts of a message whose own limit is own. In the argument and the result, 0
+// means no limit.
 //
 // A publisher does not know every queue of its topic, so a message can lower a limit that a queue has chosen, but not
-// raise it. Stored settings do not show whether the default was named, so a default counts as no choice.
+// raise it. The stored settings do not show whether a user asked for the default value, so a queue with the default
+// counts as having chosen no limit.
 func (c *Config) AttemptLimit(own uint16) uint16 {
 	neverSkips := c.Ordered && c.MaxAttempts == 0
 	isDefault := c.MaxAttempts == defaultMaxAttempts || c.purpose == forTasks && c.MaxAttempts == taskMaxAttempts

@@ -55,8 +55,8 @@ func ConfigOf(topic string, spec *protocol.SubscriptionSpec) Config {
 	}
 }
 
-// withoutAttemptLimit returns the settings with unlimited attempts. If only the limit kept a failing message from being
-// retried in a busy loop, as in a share group, the default backoff takes its place.
+// withoutAttemptLimit returns the settings with unlimited attempts. If the settings had a limit but no backoff, as in a
+// share group, it adds the default backoff. A failing message would otherwise be retried in a busy loop.
 func withoutAttemptLimit(s protocol.SubscriptionSettings) protocol.SubscriptionSettings {
 	change := protocol.SubscriptionSettings{{ID: protocol.SettingMaxAttempts, Value: 0}}
 	if s.Get(protocol.SettingMaxAttempts) != 0 && s.Get(protocol.SettingBackoffMin) == 0 {

@@ -7,8 +7,8 @@ import (
 )
 
 // A retrying message normally has a timer of its own. In a queue with many timers, retry delays end at rounded times,
-// and messages of one block of MaxLease offsets that have the same lane, attempts and due time share one leasedRange. The
-// number of leasedRanges then grows with the range of the offsets, not with the number of messages.
+// and messages of one block of MaxLease offsets that have the same lane, attempts and due time share one leasedRange.
+// The number of ranges then grows with the range of the offsets, not with the number of messages.
 
 const (
 	// maxExactDelays is the number of retry timers at which new delays start to be rounded and shared.

@@ -85,7 +85,7 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 				continue
 			}
 			// This message was offered the key, but a retry has taken the key again. That retry is the head.
-			if _, leasedRanges := tracker.locks[head]; !leasedRanges && k.locks > 0 {
+			if _, locked := tracker.locks[head]; !locked && k.locks > 0 {
 				continue
 			}
 			first, waiting := q.end, 0

@@ -13,7 +13,7 @@ import (
 // Cause is why a message leaves its queue.
 type Cause uint8
 
-// The causes. Do not add one that is not of these kinds.
+// The causes. A new one must belong to one of the kinds that head the groups below.
 const (
 	// A worker's verdict.
 	CauseAcked Cause = iota + 1

@@ -9,13 +9,13 @@ import "github.com/millrace-mq/millrace/protocol"
 const (
 	// maxPassedOver is how many ready messages of other keys a batch passes over in the search for its own.
 	maxPassedOver = 100
-	// keysAheadSize covers what the batches of a call for ten messages pass over.
+	// keysAheadSize is enough entries for the messages that batches pass over in a lease call for ten messages.
 	keysAheadSize  = 128
 	keysAheadBytes = keysAheadSize * 16
 )
 
 // keysAhead caches the keys that batches have read, at their offsets modulo its size. Otherwise a queue with many keys
-// would read the same messages again for each batch. An entry covers only the message before its end.
+// would read the same messages again for each batch. An entry is the key of one message, the one at offset end-1.
 type keysAhead [keysAheadSize]keyRange
 
 // allowsKeyBatches reports whether the order within each lane is the queue's only rule for keys.

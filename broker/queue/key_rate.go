@@ -14,8 +14,8 @@ import (
 // minRatedKeys is how many keys a keyRates may remember whatever the memory, so that a queue always drains.
 const minRatedKeys = 256
 
-// keyRates remembers the keys that have recently had a delivery. It is apart from the other tables of keys, because it
-// must outlast a key's messages, a change of the other rules, and a rewind. It is not stored; see DelayKeys.
+// keyRates remembers the keys that have recently had a delivery. It is kept separately from the other tables of keys,
+// because it must outlast a key's messages, a change of the other rules, and a rewind. It is not stored; see DelayKeys.
 //
 // Its stored times are ns since 1970 minus shift, so that a clock step changes no key. Its methods take and return ns
 // since 1970. Those that say so accept a nil receiver, which stands for no rate.

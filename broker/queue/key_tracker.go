@@ -218,7 +218,8 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	}
 	// The key is free.
 	if k := tracker.keys[hash]; k == nil || k.locks == 0 {
-		// Only a scheduler can set a message aside until a time, and a queue with a rate lacks one only in offset order.
+		// If the key is at its rate, the whole lane waits, because only a scheduler can set one message aside until a time. A
+		// queue with a rate has no scheduler only if it must lease in offset order.
 		if !tracker.rateAllows(g, hash) {
 			q.blockLane(g, p.lane)
 			return false

@@ -28,7 +28,7 @@ const (
 	maxPassed = 4096
 )
 
-// maxExempted is how many ranges of exempt messages a call may have passed over when it begins another search.
+// maxExempted limits the ranges of exempt messages that one call passes over. It is checked before each search.
 const maxExempted = 10 * MaxAside
 
 // atTypeLimit reports whether the key has so many waiting messages that the queue must stop reading keys; see maxTypes

@@ -66,7 +66,8 @@ func (q *Queue) replacedBy() map[uint64]uint64 {
 	return nil
 }
 
-// inheritReplaced gives a queue whose tables of keys are new the earlier result of replacedBy.
+// inheritReplaced records again which messages have been replaced by newer ones, after the queue's tables of keys were
+// rebuilt. The argument is what replacedBy returned before.
 func (q *Queue) inheritReplaced(replacedBy map[uint64]uint64) {
 	for _, offset := range slices.Sorted(maps.Keys(replacedBy)) {
 		q.scheduler().noteReplaced(offset, replacedBy[offset])

@@ -1,12 +1,13 @@
 package queue
 
 // This file leases the messages of LeaseRequest.Preferred. Each call searches them from the start, so that the messages
-// of one key are leased in the preferred order. If too many must wait, it goes on with preferred_search.go.
+// of one key are leased in the preferred order. If too many of them must wait, the call continues with the search in
+// preferred_search.go.
 
 const (
 	// preferredWindow is how many offsets one lookup covers. It bounds the cost of a range with mixed lanes.
 	preferredWindow = 256
-	// One call passes over this many windows without a ready message, and this many ranges whose key is busy.
+	// One call passes over at most this many windows without a ready message, and ranges whose key is busy.
 	maxEmptyWindows, maxBusyRanges = MaxAside, 1024
 	// maxKeyRanges bounds keyTracker.keyRanges. It is above what one call can need, so a search that was interrupted ends.
 	maxKeyRanges = 2 * maxBusyRanges
@@ -104,8 +105,8 @@ func (o *keyTracker) forgetKey(p *piece) {
 	}
 }
 
-// admitsPreferred reports whether the call may lease a preferred message of the key. A key can be borrowed, but its
-// rate cannot.
+// admitsPreferred reports whether the call may lease a preferred message of the key. The message may borrow a busy key
+// (see mayBorrow), but must always keep to the key's rate.
 func (o *keyTracker) admitsPreferred(g *leaseCall, hash uint64) bool {
 	return o.rateAllows(g, hash) && (!o.isBusy(hash) || o.mayBorrow(g, hash))
 }

@@ -49,8 +49,8 @@ func (q *Queue) setSearch(s *preferredSearch) {
 	}
 }
 
-// dropFinishedSearch frees a search whose messages have all ended. Until then it outlasts calls without preferred
-// messages, because an owner may alternate between both kinds.
+// dropFinishedSearch frees a search whose messages have all ended. Until then the search is kept even through lease
+// calls that prefer no messages, because the queue's owner may alternate between both kinds of call.
 func (q *Queue) dropFinishedSearch() {
 	if s := q.search(); s != nil && s.end <= q.floor {
 		q.setSearch(nil)
@@ -140,7 +140,8 @@ func (q *Queue) grantBySearch(g *leaseCall) (finished bool) {
 	return true
 }
 
-// mustWait reports whether the key is busy or at its rate. noteKeyChanged is called after either has ended.
+// mustWait reports whether the key is busy or at its rate. When either wait ends, noteKeyChanged is called, so the
+// search tries the key again.
 func (o *keyTracker) mustWait(hash uint64, now int64) bool {
 	return o.isBusy(hash) || o.rates.allowedAt(hash) > now
 }

@@ -20,7 +20,7 @@ type Priorities struct {
 	lostEnd uint64 // the end of the highest range that was refused; 0 = no queue has such messages
 }
 
-// New is the function New for a queue that uses p.
+// New creates a queue as the package's function New does, but one that stores its lanes in p.
 func (p *Priorities) New(generation uint32, start uint64, c Config) *Queue {
 	q := New(generation, start, c)
 	q.shared, q.sharedFrom = p, 0
@@ -43,7 +43,8 @@ func (p *Priorities) Remove(q *Queue) {
 	p.queues = slices.DeleteFunc(p.queues, func(other *Queue) bool { return other == q })
 }
 
-// Set is Queue.Lane for all queues. It returns the number of messages that count as normal because of MayGrow.
+// Set records the lane of [base, end) for all queues of p. It returns the number of messages that stay in the normal
+// lane because MayGrow has refused the memory.
 func (p *Priorities) Set(base, end uint64, lane protocol.Lane) (refused uint64) {
 	// Only lanes other than the normal one are recorded, and only if a queue can use them.
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || len(p.queues) == 0 {
@@ -97,8 +98,8 @@ func (p *Priorities) hasRoomFor(offset uint64) bool {
 	return p.MayGrow == nil || p.MayGrow()
 }
 
-// Prune releases the lanes of messages that all queues have settled. Behind an unsettled message, each call releases
-// only some.
+// Prune releases the lanes of messages that all queues have settled. Of those that follow an unsettled message, each
+// call releases only some.
 func (p *Priorities) Prune() {
 	floor := uint64(math.MaxUint64)
 	for _, q := range p.queues {

@@ -10,8 +10,9 @@ const (
 	// The bounds of the time for which a suspect is postponed, before jitter.
 	minPostponement = 20 * time.Millisecond
 	maxPostponement = time.Second
-	// maxPresumed is the size of the history up to which failures of unknown cause count as lost leases. A snapshot
-	// has no causes, and quarantining every retry after a mass failure would take too long. Last attempts are exempt.
+	// maxPresumed is the size of the history up to which failures of unknown cause count as lost leases. A snapshot has no
+	// causes, and quarantining every retry after a mass failure would take too long. The limit does not apply to a message
+	// whose next attempt is its last.
 	maxPresumed = 64
 	// exposedPatience is how long suspects and exposed messages wait for each other. Without a limit, a steady flow of
 	// one kind would starve the other.

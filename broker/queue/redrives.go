@@ -11,7 +11,8 @@ import (
 // be settled already, and then only the log shows it. So the redriven message and its key wait until the owner has
 // searched the log.
 
-// ReasonMayBeOutdated is why a redriven message becomes a dead letter again if the log cannot show that.
+// ReasonMayBeOutdated is why a redriven message becomes a dead letter again if the log cannot show whether a newer
+// message has replaced its original.
 const ReasonMayBeOutdated = "the key may have had a newer job, of which the queue no longer knows; " +
 	"publish the key's present state and drop this letter, or redrive it with --into to run it regardless"
 

@@ -42,7 +42,8 @@ func (q *Queue) revoked() revocations {
 // KeepsKeys reports whether a message that has ended still keeps its key, because its handler may be running.
 func (q *Queue) KeepsKeys() bool { return q.revoked().keys > 0 }
 
-// keepKeys locks the keys of the leased messages p once more, just before those end and unlock them.
+// keepKeys takes a second lock on the key of each leased message of p. It is called just before the messages end and
+// release their own locks, so that the keys stay locked.
 func (o *keyTracker) keepKeys(p *piece) {
 	if o.limit == 0 {
 		return
@@ -110,7 +111,8 @@ func (r *revocations) leaseOf(lease, consumer uint64, due int64) *revokedLease {
 	return l
 }
 
-// inheritRevoked locks the keys of r in a queue whose tables of keys are new, after a rewind or a change of its rules.
+// inheritRevoked locks the keys of r again, after a rewind or a change of the queue's rules has rebuilt its tables of
+// keys.
 func (q *Queue) inheritRevoked(r revocations) {
 	o := q.tracker
 	if o == nil || o.limit == 0 {
@@ -175,7 +177,8 @@ func (q *Queue) freeKeptKeys(l *revokedLease, base, end uint64) {
 	}
 }
 
-// extend follows the extension of a lease that still has other messages. Its consumer does not learn of the revoked ones.
+// extend is called when a lease that still has other messages is extended. The kept keys get the same deadline, because
+// the consumer has not learned that some of its messages were revoked.
 func (r revocations) extend(lease uint64, deadline int64) {
 	if l := r.leases[lease]; l != nil {
 		l.timer.due, l.timer.deadline = deadline, deadline
@@ -183,14 +186,14 @@ func (r revocations) extend(lease uint64, deadline int64) {
 	}
 }
 
-// prolong keeps all keys until a time, or longer.
+// prolong moves the deadline of every kept key to until, unless it is already later.
 func (r revocations) prolong(until int64) {
 	for _, l := range r.leases {
 		r.extend(l.timer.id, max(l.timer.deadline, until))
 	}
 }
 
-// endBy makes the keys of a consumer's leases free at a time, or at their deadlines if those are earlier.
+// endBy sets the keys kept for a consumer's leases to be freed at latest, or at their deadlines if those are earlier.
 func (r revocations) endBy(consumer uint64, latest int64) {
 	for _, l := range r.leases {
 		if l.consumer == consumer {

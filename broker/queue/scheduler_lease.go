@@ -237,8 +237,8 @@ func (g *leaseCall) listHash(offset uint64) uint64 {
 	return g.lastKey.hash
 }
 
-// mayServeNow is mayServe for a call that is about to lease. A ready list has not reserved the memory in which its
-// key's rate is remembered, so the lane is blocked if that is lacking.
+// mayServeNow is mayServe for a call that is about to lease. Remembering a key's rate takes memory, which a ready list
+// has not reserved. If that memory is lacking, the lane is blocked.
 func (q *Queue) mayServeNow(g *leaseCall, lane protocol.Lane) bool {
 	if !q.mayServe(lane) {
 		return false

@@ -6,7 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// longestPause is how long messages wait for the keys of the backlog, if those can only change the order of delivery.
+// longestPause is how long deliveries wait while the keys of the backlog are read, if the unread keys could only change
+// the order of delivery.
 const longestPause = 100 * time.Millisecond
 
 // firstRound lets a lane of a fair queue deliver while the keys of its backlog are still being read. The keys that are

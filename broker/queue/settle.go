@@ -196,7 +196,8 @@ func ClipReason(reason string, limit int) string {
 	return display.ClipError(reason, limit)
 }
 
-// truncate is ClipReason whose shortened result is a copy, so that it does not keep the long string in memory.
+// truncate is like ClipReason, but copies a shortened result, so that the result does not keep the long string in
+// memory.
 func truncate(reason string, n int) string {
 	if len(reason) <= n {
 		return reason

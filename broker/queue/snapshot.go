@@ -53,7 +53,7 @@ func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	} else {
 		lanes = q.appendSpans(nil, spansEnd)
 	}
-	// For a queue without priorities, every release writes the start here.
+	// For a queue without priorities, every version of the broker writes the queue's start as spansEnd.
 	if noSpans := len(lanes) == 1; noSpans && spansEnd == q.end {
 		spansEnd = q.start
 	}

@@ -1,6 +1,6 @@
 package queue
 
-// Withdrawals counts the messages whose outcome in Counts is not what happened to them.
+// Withdrawals counts the messages that Counts reports as expired or acked, although they ended in another way.
 type Withdrawals struct {
 	Cancelled, Superseded, Purged uint64 // among the expired messages
 	Skipped                       uint64 // among the acked messages; see Skip and SkipRepeats

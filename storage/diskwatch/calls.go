@@ -28,7 +28,7 @@ const (
 	hint      Op = "hint" // its failure has no effect
 )
 
-// reads reports whether a consumer waits for such a call.
+// reads reports whether such a call is part of reading, so that a consumer may be waiting for it.
 func (o Op) reads() bool { return o == open || o == Read || o == Sendfile }
 
 // call is a running call.

@@ -86,7 +86,8 @@ type Judge struct {
 	next int
 }
 
-// maxDeleted bounds Judge.deleted to a few MiB. Copies of further keys stay.
+// maxDeleted bounds Judge.deleted to a few MiB. Beyond that, messages for one queue are kept although a tombstone has
+// deleted their key.
 const maxDeleted = 1 << 16
 
 // NewJudge returns a judge with a new secret for key fingerprints. spent reports which control records, and which
@@ -152,8 +153,8 @@ func (j *Judge) put() bool {
 	return true
 }
 
-// Segment starts a segment. last is the index of its last frame, which leaves at least a placeholder. over means
-// that the grace period of its tombstones and control records has passed.
+// Segment starts a segment. last is the index of its last frame, which leaves at least a placeholder. over says that
+// the grace period of its tombstones and control records has passed.
 func (j *Judge) Segment(last uint64, over bool) { j.last, j.graceOver, j.Tally = last, over, Tally{} }
 
 // Look decides whether f is kept whole, kept without some of its records, or removed, and counts what is removed in
@@ -260,8 +261,9 @@ func (j *Judge) removable(f protocol.Frame) bool {
 // is removed if a later record has its key. A tombstone is also removed after its grace period, unless an older value
 // of its key may still exist (Blind).
 //
-// A message for one queue, which is not learned, is also removed if a tombstone has deleted its key. It does not simply
-// expire: after a compaction by release 0.9.0, the step of a chain can be the only record of its key.
+// A message for one queue, which Learn ignores (learned is false), is also removed if a tombstone has deleted its key.
+// It does not simply expire: after a compaction by release 0.9.0, the step of a chain can be the only record of its
+// key.
 func (j *Judge) keep(r *protocol.Record, learned bool) bool {
 	switch {
 	case r.Key == nil || r.Offset+uint64(r.Span) == j.r.End:

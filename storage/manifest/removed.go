@@ -32,11 +32,11 @@ func (r Removed) Union(other Removed) Removed {
 	}
 }
 
-// Explains reports whether the absence of the frame with an index is the work of a rewrite, and no loss.
+// Explains reports whether a missing frame with this index was removed by a rewrite, and not lost.
 func (r Removed) Explains(index uint64) bool { return index <= r.Last && !r.Lost }
 
-// WhatWasRemoved returns Segment.Removed. Releases up to 0.8.0 do not store it, so it then assumes the most that their
-// fields allow.
+// WhatWasRemoved returns Segment.Removed. Releases up to 0.8.0 do not store that field. For their segments, it assumes
+// that everything is missing which their other fields allow.
 func (s *Segment) WhatWasRemoved() Removed {
 	switch {
 	case !s.Gaps:

@@ -1,7 +1,7 @@
 // Package nodefile defines NODE, the sealed file that identifies a data directory.
 //
-// All formats have the same body. The number only keeps out the releases that would misread the directory: format 9
-// those before 0.10.0, and format 10 also that one. Formats 1 to 8 are read, but not written.
+// All formats have the same body. The number only keeps out the releases that would misread the directory. Format 9
+// keeps out those before 0.10.0, and format 10 keeps out 0.10.0 too. Formats 1 to 8 are read, but not written.
 package nodefile
 
 import (

@@ -150,9 +150,9 @@ type Contents struct {
 	byPath map[string]map[string][]extent // by directory and file name; ascending
 }
 
-// Read reads the journal of the data directory in fsys. It is empty where NODE says that none is in use, and in a
-// tree that is no data directory. Beside a running broker, all that was acknowledged before the call is in the
-// result, or in the segments when it returns.
+// Read reads the journal of the data directory in fsys. The result is empty if NODE says that no journal is in use, or
+// fsys is not a data directory. If a broker is running there, everything that it acknowledged before the call is in the
+// result, or is in the segments when Read returns.
 //
 // Errors: sealed.ErrNewer; those of the disk. Damage is in the result.
 func Read(fsys vfs.FS) (*Contents, error) {
@@ -164,7 +164,8 @@ func Read(fsys vfs.FS) (*Contents, error) {
 	}
 }
 
-// readTries is how often damage must be seen: a file that a broker writes or reuses meanwhile can look damaged.
+// readTries is how many times Read must find damage before it reports it, because a file that a broker writes or reuses
+// meanwhile can look damaged.
 const readTries = 10
 
 // read is one attempt of Read. It applies the records of the older generation before those of the newer one. It looks

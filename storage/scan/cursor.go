@@ -63,8 +63,8 @@ func (c *Cursor) Advance(f protocol.Frame) {
 	c.Index, c.Term, c.Time, c.Unanchored = f.Index(), f.Term(), f.Header().Timestamp(), false
 }
 
-// A search is charged these amounts, and the size of every frame that it hashes, so that a file full of
-// false headers takes bounded time.
+// A search's budget is charged these amounts for each header and tail that it examines, and the size of every frame
+// that it hashes, so that a file full of false headers takes bounded time.
 const (
 	headerCost = 256
 	tailCost   = 4 << 10

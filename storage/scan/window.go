@@ -17,7 +17,7 @@ const WindowStep = 1 << 20
 
 // Window is a forward-moving buffer over a file.
 //
-// Ownership: one goroutine. What its methods return is valid until the next call. Bounds: Step, or the largest
+// Ownership: one goroutine. What its methods return is valid until the next call. Bounds: WindowStep, or the largest
 // frame.
 type Window struct {
 	Size int64 // of the file
@@ -27,8 +27,8 @@ type Window struct {
 	buf  []byte
 }
 
-// bufferPool holds the buffers of released windows, each a *[]byte of at most Step bytes. Startup reads many files in
-// sequence.
+// bufferPool holds the buffers of released windows, each a *[]byte of at most WindowStep bytes. Startup reads many
+// files in sequence.
 var bufferPool sync.Pool
 
 // Release makes the window's memory available to other windows. Calling it is optional, and the window can be used
@@ -114,7 +114,8 @@ func (w *Window) FrameAt(pos int64) (f protocol.Frame, why, err error) {
 // zeros is how much TrimZeros compares at a time.
 var zeros [256]byte
 
-// TrimZeros returns b without its trailing zeros, of which preallocated space has megabytes.
+// TrimZeros returns b without its trailing zeros. It compares in blocks, because preallocated space has megabytes of
+// them.
 func TrimZeros(b []byte) []byte {
 	for bytes.HasSuffix(b, zeros[:]) {
 		b = b[:len(b)-len(zeros)]

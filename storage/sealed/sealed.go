@@ -122,7 +122,7 @@ func ReadEither(fsys vfs.FS, name, kind string, maxVersion int) (body []byte, ve
 }
 
 // EitherIsBelow reports whether the sealed file name, or name.prev, has a format below version. A missing or damaged
-// file has none. One that the disk fails to read may have any, and so counts.
+// file does not count. One that the disk fails to read does, because it may have any format.
 func EitherIsBelow(fsys vfs.FS, name, kind string, version int) bool {
 	isBelow := func(name string) bool {
 		_, _, err := Read(fsys, name, kind, version-1)

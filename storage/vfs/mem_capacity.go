@@ -1,8 +1,8 @@
 package vfs
 
-// SetCapacity makes the free space follow from the files: Space reports what Used leaves of so many bytes, and a file
-// that would outgrow them fails with ENOSPC and stays as it was. Crash images keep at least the free space. With 0,
-// SetSpace applies again.
+// SetCapacity makes the free space follow from the files: Space reports the given bytes minus Used, and a file that
+// would outgrow them fails with ENOSPC and stays as it was. Crash images keep at least the free space. With 0, SetSpace
+// applies again.
 func (m *Mem) SetCapacity(bytes uint64) {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()

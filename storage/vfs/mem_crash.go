@@ -213,8 +213,8 @@ func (c *crash) tear(sector, written []byte) {
 	}
 }
 
-// clone copies a tree, including its unsynced state. Each original points to its copy meanwhile, because a map of
-// pointers has room for only a few thousand in a seeded run.
+// clone copies a tree, including its unsynced state. Meanwhile each original points to its copy. A map cannot be used
+// for that, because in a seeded run a map with pointer keys has room for only a few thousand.
 type clone struct {
 	nodes   []*memNode // the originals
 	changes []*change

@@ -205,8 +205,8 @@ func (o *osFS) RemoveAll(name string) error {
 	return o.err("remove", name, o.root.RemoveAll(name))
 }
 
-// RemoveInSteps is RemoveAll that calls progress after each directory and each large file. Package diskwatch uses it to
-// tell a large removal from a blocked one.
+// RemoveInSteps is like RemoveAll, but calls progress after each directory and each large file. Package diskwatch uses
+// it to tell a large removal from a blocked one.
 func (o *osFS) RemoveInSteps(name string, progress func()) error {
 	defer progress()
 	info, err := o.root.Lstat(name) // a link is removed, never followed

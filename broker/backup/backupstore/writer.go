@@ -233,6 +233,8 @@ func (w *Writer) Commit(ctx context.Context, missing []string, replaces ID) erro
 		return err
 	}
 	unchanged := len(w.next.Changes) == 0 && !w.tip.Unfinished && slices.Equal(missing, w.tip.Missing)
+	// The last point is recent only if both clocks say so. Cut is by the source's clock, which can be set back, so a
+	// difference in either direction counts. Steady never goes back.
 	recent := w.Head.Cut.Sub(w.tip.Head.Cut).Abs() < heartbeat && w.Stamp.Steady.Sub(w.tip.Steady) < heartbeat
 	// A new writer stores a point in any case, so that the store shows who writes to it.
 	if unchanged && recent && w.Stamp.Writer == w.tip.Writer {

@@ -6,8 +6,8 @@ package clusterapi
 type Clock interface {
 	// Now decides what is due. If clocks differ and none is known to be right, it is the earliest of them.
 	Now() int64
-	// Latest is the time for records. It equals Now, except that it is the latest of such clocks, so that a new record
-	// never looks old.
+	// Latest is the time for records. It normally equals Now. If clocks differ and none is known to be right, it is the
+	// latest of them, so that a new record never looks old.
 	Latest() int64
 	// Reference is the time that a majority first confirmed, plus the time that has elapsed since. It reveals a jump
 	// that most nodes made together. Until that confirmation it is Latest.

@@ -101,7 +101,7 @@ type ReplicaWriter interface {
 
 // The last fractions of a disk's reserve, to compare with storage.Store.ReserveLeft.
 const (
-	KeptForAcks      = 1.0 / 2 // what jobs end with may not use it; see storage.Store.ClaimReserve
+	KeptForAcks      = 1.0 / 2 // records that jobs write as they end may not use it; see storage.Store.ClaimReserve
 	KeptForDeletions = 1.0 / 8 // new leases may not use it
 )
 
@@ -125,8 +125,9 @@ type Cluster interface {
 	HasTopic(id uint64) bool
 	// Coordinates reports whether this node leads the metadata group. That node removes idle subscriptions.
 	Coordinates() bool
-	// Seed takes over dir, which has the logs of t, and gives each partition of t replicas whose nodes have a durable copy.
-	// They keep it for a meta.CreateTopic until release is called.
+	// Seed takes over dir, which has the restored logs of t. It chooses replicas for each partition, records them in t,
+	// and returns when their nodes have a durable copy. The nodes keep those copies for a meta.CreateTopic until release
+	// is called.
 	Seed(ctx context.Context, r *Restore, t *meta.Topic, dir string) (release func(), err error)
 }
 

@@ -15,9 +15,10 @@ type QueuePeers interface {
 	Tokens(TokenRequest) (TokenGrant, error)
 	// Suspects counts what a worker holds, or is about to lease, in the other partitions.
 	Suspects(SuspectQuery) queue.Suspects
-	// Slots counts what the other partitions have of the queue's max_in_flight.
+	// Slots counts how much of the queue's max_in_flight the other partitions have taken.
 	Slots(SlotQuery) SlotCount
-	// SlotFreed tells the partition that the place names that a slot is free. If that is lost, it asks again later.
+	// SlotFreed tells the partition in the QueuePlace that a slot is free. If the call is lost, that partition asks again
+	// later.
 	SlotFreed(QueuePlace)
 }
 

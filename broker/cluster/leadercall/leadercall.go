@@ -93,8 +93,8 @@ func (p Policy) Retry(ctx context.Context, repeat Repeat, attempt func() error) 
 	}
 }
 
-// afterUnknown returns the error of a write that was refused after an attempt with an unknown outcome. Only the first of
-// the two errors reaches a client, so it has the text of both.
+// afterUnknown returns the error of a write that was refused after an attempt with an unknown outcome. The result wraps
+// UNKNOWN_OUTCOME and the refusal. Only the former reaches a client, so it includes the refusal's text.
 func afterUnknown(refusal error) error {
 	return fmt.Errorf("%w%.0w", &protocol.Error{Code: protocol.UnknownOutcome, Detail: "an attempt may have taken effect, and its repeat failed: " + refusal.Error()}, refusal)
 }

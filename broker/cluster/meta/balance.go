@@ -118,7 +118,7 @@ func (r *replicaSpreader) targetsByZone(p *spreadPartition, from int) (set uint6
 	return set
 }
 
-// targetsWithRoom is targetsByZone without the disks that the replica would take above the low limit.
+// targetsWithRoom returns those nodes from targetsByZone whose disks the replica would not fill beyond the low limit.
 func (r *replicaSpreader) targetsWithRoom(p *spreadPartition, from int) (set uint64) {
 	for to := range nodesIn(r.targetsByZone(p, from)) {
 		if r.disks == nil || r.disks.useWith(to, p) <= r.disks.low {

@@ -9,7 +9,7 @@ import (
 // it. Relief takes replicas from a disk above the high limit, and a move that only evens out counts fills a disk to the
 // low limit at most. The gap keeps the two from undoing each other while logs grow and shrink.
 const (
-	highUse, highAboveAverage = 0.50, 0.07 // the high limit is the greater of the two
+	highUse, highAboveAverage = 0.50, 0.07 // the high limit is max(highUse, average + highAboveAverage)
 	lowUse, lowAboveAverage   = 0.45, 0.02 // likewise the low limit
 
 	// mostForZones limits a move that spreads a partition over more zones. Relief cannot undo it, so it must leave room

@@ -62,7 +62,7 @@ func (p *Partition) Superseded(r Replica) bool {
 // replica, even a leaving one, keeps it, which is safe because that has kept its log and its vote. Other nodes, and
 // those in renew, get a replica with a new ID. The replicas that are no longer wanted go to Leaving.
 func (p *Partition) assign(nodes, renew []NodeID) {
-	// Both can be derived from Replicas only until that changes, so store them first.
+	// Initial and LastID can be derived from Replicas only until Replicas changes, so store them first.
 	p.Initial, p.LastID = p.Founders(), p.HighestID()
 	known := slices.Concat(p.Replicas, p.Leaving)
 	slices.SortFunc(known, func(a, b Replica) int { return cmp.Compare(a.ID, b.ID) })

@@ -23,7 +23,7 @@ func Wanted(settings protocol.TopicSettings) int {
 // command and then of the cluster, so that both a topic's and the cluster's leaders are spread evenly.
 func (s *State) Place(c *Command, up func(NodeID) bool) { s.PlaceInRoom(c, up, AnyRoom()) }
 
-// PlaceInRoom is Place that prefers nodes with room for copies of existing partitions, and counts all such copies
+// PlaceInRoom is like Place, but prefers nodes with room for copies of existing partitions, and counts all such copies
 // against that room.
 func (s *State) PlaceInRoom(c *Command, up func(NodeID) bool, room *Room) {
 	for _, a := range s.additionsOf(c) {
@@ -90,8 +90,8 @@ func (loads placer) copies(settings protocol.TopicSettings) int {
 	return odd(len(loads))
 }
 
-// create chooses the nodes for a topic's new partitions, which are those that the settings ask for beyond the have that
-// exist. Each gets as its preferred leader a node that is up and leads the fewest, and next chooses the other replicas.
+// create chooses the nodes for the partitions that the settings ask for and the topic lacks; have is how many exist.
+// For each it picks as the preferred leader a node that is up and leads the fewest, and then picks the other replicas.
 func (loads placer) create(settings protocol.TopicSettings, have int) (placement []Partition) {
 	want, _ := settings.Get(protocol.SettingPartitions)
 	for range int(min(want, protocol.MaxPartitions)) - have {

@@ -2,7 +2,7 @@ package meta
 
 import "slices"
 
-// What a recovery adds to counters, to pass the values that only the lost nodes knew.
+// A recovery adds these margins to counters, so that they exceed the values that only the lost nodes knew.
 const (
 	termMargin       = 1 << 10 // lease ids contain the term
 	ownerEpochMargin = 1 << 20

@@ -168,7 +168,7 @@ func (s *State) PlanRemoval(node NodeID, shrink bool, up, hasSpace func(NodeID) 
 	return c, nil
 }
 
-// fitInRoom is fit that prefers nodes with room for the partition, and counts its new replicas against that room.
+// fitInRoom is like fit, but prefers nodes with room for the partition, and counts its new replicas against that room.
 func (loads placer) fitInRoom(room *Room, id PartitionID, p *Partition, nodes []NodeID, length int) []NodeID {
 	for _, l := range loads {
 		l.lacksRoom = !room.Fits(l.ID, id)

@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// marginShare divides a replica's size to give the space that it needs besides: a node's reserve grows by that share of
-// its topics with queues.
+// A replica needs 1/marginShare of its size as additional space, because a node's reserve grows by that share of its
+// topics with queues.
 const marginShare = 16
 
 // Space is what a node reports before a change copies replicas.
@@ -29,7 +29,7 @@ type Room struct {
 }
 
 // Room returns the room for a change. A partition is as large as its largest replica, so a dead node need not report.
-// What a smaller replica lacks is on its way, whether it moves, is rebuilt, lags, or copies an archive.
+// The bytes that a smaller replica lacks count as arriving, whether it moves, is rebuilt, lags, or copies an archive.
 func (s *State) Room(spaces map[NodeID]Space) *Room {
 	r := &Room{nodes: s.nodes, spaces: spaces, bytes: map[PartitionID]int64{}, arriving: map[NodeID]int64{}, planned: map[NodeID]int64{}}
 	for _, space := range spaces {
@@ -59,7 +59,7 @@ func (r *Room) Take(node NodeID, id PartitionID) { r.planned[node] += withMargin
 // Fits reports whether a node has room for what is planned, and for a new replica of a partition.
 func (r *Room) Fits(node NodeID, id PartitionID) bool { return r.fits(node, withMargin(r.bytes[id])) }
 
-// fits reports whether a node has room for what is planned, and for so many more bytes.
+// fits reports whether a node has room for what is planned, and for the given number of bytes besides.
 func (r *Room) fits(node NodeID, more int64) bool {
 	space, copied := r.spaces[node], r.planned[node]+more
 	switch {

@@ -1,6 +1,6 @@
 package meta
 
-// Zones are the zones of a cluster's members. As in placement, the nodes without a zone count as one.
+// Zones are the zones of a cluster's members. As in placement, the nodes without a zone count as one zone.
 type Zones struct {
 	of    map[NodeID]string
 	sizes map[string]int // members that are not being removed

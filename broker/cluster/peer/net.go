@@ -404,8 +404,8 @@ func (n *Net) probe(addr string) bool {
 	return true
 }
 
-// startGrace is for how long after Start the denial of an unknown member is not logged. Nodes that join at the same
-// time deny each other until they have the list of members. A denial that lasts is repeated, and logged then.
+// startGrace is the time after Start during which the denial of an unknown member is not logged. Nodes that join at the
+// same time deny each other until they have the list of members. A denial that lasts is repeated, and logged then.
 const startGrace = 5 * time.Second
 
 // unknownMember is the Setting field of the denial of a node that has the right cluster but is not known as a member.

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/netutil"
 )
 
-// RecentLife is for how long a learned IP address is dialed. By then the caches of DNS have expired, and an address
+// RecentLife is how long a learned IP address stays in use. After that the caches of DNS have expired, and an address
 // that is no longer the node's may belong to a stranger.
 const RecentLife = 5 * time.Minute
 

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// stalledTicks is for how many ping intervals the data or the request connection may make no progress. It is
-	// longer than the limit of the control connection, because their receivers may wait for a disk.
+	// stalledTicks is the number of ping intervals for which the data or the request connection may make no progress. It
+	// is longer than the limit of the control connection, because their receivers may wait for a disk.
 	stalledTicks = 5 * pingsPerTimeout
 
-	// probeSize is the payload of the first ping on those two, in bytes. It exceeds a jumbo frame, so that a path which
-	// drops large packets never counts as working.
+	// probeSize is the payload of the first ping on the data and request connections, in bytes. It exceeds a jumbo frame,
+	// so that a path which drops large packets never counts as working.
 	probeSize = 16 << 10
 )
 

@@ -16,7 +16,7 @@ const (
 	// connection with live frames, which must neither wait long nor find its queue full.
 	catchUpWindow = 16 << 20
 
-	// permitBytes is the size of a piece, about. Flushes of live frames on the same disk wait for its flush.
+	// permitBytes is the approximate size of a piece. Live frames on the same disk have to wait for a piece's flush.
 	permitBytes = 256 << 10
 
 	// minPermit is the least that a permit takes of the window, which bounds their number.
@@ -167,7 +167,7 @@ func (b *sendBudget) reserve(size int64) {
 	})
 }
 
-// ServeReserve answers a nodeop.Reserve call once this node's copy rate allows the caller to send so many bytes.
+// ServeReserve answers a nodeop.Reserve call once this node's copy rate allows the caller to send the requested bytes.
 //
 //	request: bytes u32 | congestion u8, only after a reply that was not empty
 //	reply:   bytes per second u64 if the rate is adaptive; otherwise empty

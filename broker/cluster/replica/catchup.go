@@ -45,8 +45,9 @@ func (g *Group) sendable(f *follower, first uint64) uint64 {
 	return f.catchUp.to
 }
 
-// sendableFrom is sendable for Raft's request for entries, which does not name the follower. It looks for the followers
-// whose next index is first, and returns the highest limit among them. sendAppend checks the actual follower again.
+// sendableFrom is like sendable, for Raft's request for entries, which does not name the follower. It looks for the
+// followers whose next index is first, and returns the highest limit among them. sendAppend checks the actual follower
+// again.
 func (g *Group) sendableFrom(first uint64) (last uint64) {
 	l := g.lead
 	if l == nil || first > g.applied || !slices.ContainsFunc(l.followers, func(f follower) bool { return f.catchUp.limited }) {

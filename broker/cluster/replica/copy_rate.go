@@ -141,7 +141,7 @@ func (p *pacer) pace(ctx context.Context, size int) error {
 	return nil
 }
 
-// throughput averages the bytes per second of a copy. The weight of a byte falls by e in each copyPause.
+// throughput averages the bytes per second of a copy. The weight of a byte falls by a factor of e in each copyPause.
 //
 // Ownership: safe for concurrent use.
 type throughput struct {

@@ -28,8 +28,8 @@ func (n *Node) watchUnreadable() {
 	}
 }
 
-// recordedDamage returns the damage that the log or the disk knows of. It ends when the segments are removed or can be
-// read again.
+// recordedDamage returns the damage that the log or the disk knows of. The damage ends when the segments are removed or
+// can be read again.
 func (g *Group) recordedDamage() error {
 	if n := g.log.Damaged(); n > 0 {
 		return fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, display.Count(n, "place"))

@@ -314,7 +314,7 @@ func (g *Group) save(state savedState) error {
 	return err
 }
 
-// saveNow is save that waits for the flush.
+// saveNow is like save, but waits for the flush.
 func (g *Group) saveNow(state savedState) error {
 	if err := g.save(state); err != nil {
 		return err

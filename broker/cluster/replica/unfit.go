@@ -137,7 +137,7 @@ func (g *Group) leaveIfUnfit() bool {
 	case g.transfer != nil:
 		return leave
 	case leave && g.n.now.Load() >= g.timing.leaveAt:
-		// If the leadership comes back, it stays for a while: the successor cannot serve, or is to be removed.
+		// The leadership may come back, if the successor cannot serve or is to be removed. It then stays for a while.
 		g.timing.leaveAt = g.n.now.Load() + quietTicks
 		g.n.report(g.beginTransfer(0, g.state.Members.Voters, nil))
 		return true

@@ -145,8 +145,8 @@ func (g *coordinator) save(roster meta.Roster, edits uint64) {
 	}
 }
 
-// confirmCoordinator returns when this node has every committed roster. A deposed metadata leader fails here or learns
-// of its successor, and so cannot tell a member that its generation is still the current one.
+// confirmCoordinator returns when this node has every committed roster. A node that is no longer the metadata leader
+// fails here or learns of its successor, and so cannot tell a member that its generation is still the current one.
 func (s *Groups) confirmCoordinator(ctx context.Context) error {
 	if s.leaders == nil {
 		return nil
@@ -226,8 +226,8 @@ func checkJoining(name string, q *kafkawire.GroupCall) error {
 // native member before, that membership is removed; mu is held. A classic member is a Kafka client whose group leader
 // assigns the partitions; the broker assigns those of native members.
 func (g *coordinator) joinClassic(now int64, q *kafkawire.GroupCall) kafkawire.Outcome {
-	// The group stays native, so any classic membership of the caller ends. It has committed, and comes back as a native
-	// member.
+	// The group stays native, so any classic membership of the caller ends. The caller has committed its offsets, and will
+	// join again as a native member.
 	if outcome := g.nativesYield(q.Caller); outcome != kafkawire.OK {
 		g.classic.Remove(now, q.Caller)
 		return outcome

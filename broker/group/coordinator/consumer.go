@@ -9,9 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/kafkawire"
 )
 
-// A member of Kafka's consumer protocol is a native member whose details the machine keeps.
+// A member of Kafka's consumer protocol is a native member: the broker assigns its partitions. The group's state
+// machine also keeps its encoded kafkawire.GroupDetails.
 
-// consumerDetails returns the details of such a member, and the zero value for any other.
+// consumerDetails returns the details of a member of Kafka's consumer protocol, and the zero value for any other.
 func consumerDetails(m group.MemberView) kafkawire.GroupDetails {
 	if m.Details == "" {
 		return kafkawire.GroupDetails{}

@@ -266,8 +266,8 @@ func (g *coordinator) syncTopic(now int64, t *broker.Topic, read snapshot, resto
 func (g *coordinator) noteLate(topic string, states []state, first int) {
 	// The group has begun if it was waiting for the recreated topic, or has both an owner record and a commit in it.
 	began := g.awaited[topic] || slices.ContainsFunc(states, func(s state) bool { return s.Epoch != 0 && s.Committed != offset.None })
-	// A partition that the group already reads may have such a commit, although its leader cannot be asked. A member
-	// that skips commits where it begins, which may be under way.
+	// A partition that the group already reads may have a commit that is not visible here. Its leader may not have
+	// answered. Or a member that skips existing messages, which commits its start position, may be doing so now.
 	mayHaveCommit := func(s state) bool { return s.unanswered || g.skips && s.Epoch != 0 }
 	began = began || slices.ContainsFunc(states[:first], mayHaveCommit)
 	// Only partition 0 is certain to have existed when the group began. All others may have been added since.
@@ -282,8 +282,9 @@ func (g *coordinator) noteLate(topic string, states []state, first int) {
 	}
 }
 
-// noteHeld is noteLate for a member that returns with partitions. It shows a new coordinator that the group reads their
-// topics, even if their leaders cannot be asked. mu is held.
+// noteHeld marks late partitions, as noteLate does, when a member rejoins with the partitions that it held. Those prove
+// to a new coordinator that the group has begun to read their topics, even if their leaders cannot be asked. mu is
+// held.
 func (g *coordinator) noteHeld(held []protocol.GroupHeld, read snapshot) {
 	for _, h := range held {
 		t := g.topics[h.Topic].topic

@@ -26,7 +26,7 @@ func (s *Groups) List(m *protocol.TopicList) protocol.GroupListReply {
 	return page
 }
 
-// ListComplete is List that also returns protocol.NoQuorum if the page may lack groups.
+// ListComplete is like List, but also returns protocol.NoQuorum if the page may lack groups.
 func (s *Groups) ListComplete(m *protocol.TopicList) (page protocol.GroupListReply, err error) {
 	limit, size := pageLimit(m.Limit), 0
 	var names []string
@@ -165,7 +165,8 @@ func (s *Groups) Describe(name string, m *protocol.GroupDescribe, shown func(top
 	return s.describe(name, m, shown, false)
 }
 
-// DescribeComplete is Describe that returns protocol.NoQuorum if the page may lack a topic in which the group has positions.
+// DescribeComplete is like Describe, but returns protocol.NoQuorum if the page may lack a topic in which the group has
+// positions.
 func (s *Groups) DescribeComplete(name string, m *protocol.GroupDescribe, shown func(topic string) bool) (protocol.GroupInfo, error) {
 	return s.describe(name, m, shown, true)
 }

@@ -68,7 +68,7 @@ func (s *Groups) runExpiry() {
 }
 
 // expire deletes the groups that have had no member, and were not used in any partition, for limit. It logs its
-// failures, and returns one of them without the names that it may have.
+// failures, and returns only the code of the last one, because the full error may name groups or topics.
 func (s *Groups) expire(limit time.Duration) (failed error) {
 	names, err := s.allNames()
 	if err != nil {
@@ -96,9 +96,9 @@ func (s *Groups) expire(limit time.Duration) (failed error) {
 	return failed
 }
 
-// forgetIdle deletes a group's offsets from the partitions in, and returns how many of them knew the group. minIdle is
-// 0 if a user has asked for that. For an expiry, it is the time for which the group must have been unused. Each
-// partition then checks that again under its lock, so that a commit that has just arrived is not lost.
+// forgetIdle deletes a group's offsets from the given partitions of t, and returns how many of them knew the group.
+// minIdle is 0 if a user has asked for the deletion. For an expiry, it is the time for which the group must have been
+// unused. Each partition then checks that again under its lock, so that a commit that has just arrived is not lost.
 func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, name string, minIdle time.Duration) (partitions int, err error) {
 	if minIdle == 0 {
 		return t.ForgetGroup(ctx, name, in)

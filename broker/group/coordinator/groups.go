@@ -390,8 +390,9 @@ func (s *Groups) requireReleased(name string, partitions []uint32, topics ...*br
 	return nil
 }
 
-// partlyDeleted returns the error of a deletion that has begun. If a member has joined meanwhile, some partitions may
-// have deleted the group, so that is no refusal.
+// partlyDeleted adjusts the error of a deletion that has already begun. Exists means that a member has joined
+// meanwhile. Some partitions may have deleted the group by then, so the outcome is reported as unknown and not as a
+// refusal.
 func partlyDeleted(err error) error {
 	if errors.Is(err, protocol.Exists) {
 		return rpc.UnknownOutcome(err)
@@ -503,7 +504,8 @@ func (s *Groups) topicsOf(names []string, returns bool) (list []*broker.Topic, m
 }
 
 // checkOwnable returns an error if no partition of the topics takes an OWNER record, so that a member would wait for
-// ever. A returning member waits out a failed disk, which a restart of the broker clears.
+// ever. A rejoining member (returns) is not refused for a failed disk, because a restart of the broker clears that
+// failure.
 func checkOwnable(topics []*broker.Topic, returns bool) (first error) {
 	for _, t := range topics {
 		for _, p := range t.Partitions() {
@@ -703,9 +705,10 @@ func (k *Membership) Leave() error {
 	})
 }
 
-// AwaitRecords precedes the answer to a member's departure. It waits until that is durable, so that neither a restart
-// nor a failover brings the member back. It blocks a connection that heartbeats may share, so it gives up after
-// pollWait, as when a partition has no leader. A member that comes back then expires with its session.
+// AwaitRecords is called before a member's request to leave is answered. It waits until the departure is durable, so
+// that neither a restart nor a failover brings the member back. The wait blocks a connection that heartbeats may share,
+// so it gives up after pollWait, as when a partition has no leader. If a restart then does bring the member back, it
+// expires with its session.
 func (s *Groups) AwaitRecords(ctx context.Context, name string) {
 	g := s.find(name)
 	if g == nil || !g.lock() {

@@ -23,8 +23,9 @@ import (
 const (
 	// callTimeout bounds one call to a leader.
 	callTimeout = 5 * time.Second
-	// maxCalls bounds the running calls to one node. Further ones wait, because the node would refuse them, and with
-	// them the other calls of this node. Calls to this node count until their handler returns, even after a timeout.
+	// maxCalls bounds the running calls to one node. Further ones wait here, because that node would refuse them, and
+	// would also refuse this node's other calls. Calls to this node count until their handler returns, even after a
+	// timeout.
 	maxCalls = 2048
 )
 
@@ -314,8 +315,9 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 	return moved, rpc.UnknownOutcome(round(false, leadercall.Repeatable))
 }
 
-// forget has the leaders of the partitions in delete a group's offsets, and returns how many partitions had one. c is a
-// call with verbForget or verbClear. Deleting twice does no harm, so it is retried after a change of leader.
+// forget has the leaders of the given partitions of t delete a group's offsets, and returns how many partitions had
+// one. c is a call with verbForget or verbClear. Deleting twice does no harm, so it is retried after a change of
+// leader.
 func (l *leaders) forget(ctx context.Context, t *broker.Topic, in []uint32, c call) (partitions int, err error) {
 	err = forward.Policy(l.cluster).Retry(ctx, leadercall.Repeatable, func() error {
 		return l.each(ctx, t, in, c, nil, func(_ []uint32, r *reply) { partitions += r.Forgotten })

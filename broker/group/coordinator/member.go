@@ -129,9 +129,10 @@ func (g *coordinator) writeRemote(events []groupEvent) {
 	}
 }
 
-// writeOwners sends the OWNER records of one topic. A partition's first record settles where the group begins there.
-// So if members would skip messages, all records fail until it is known which partitions are late, and the machine
-// retries them. No member can commit meanwhile, which would make a new group look like one that has begun.
+// writeOwners sends the OWNER records of one topic. A partition's first record settles where the group begins there. A
+// late partition (see noteLate) must be read from its start. So if a member would skip existing messages, all records
+// are reported as failed until it is known which partitions are late, and the machine retries them. This also keeps
+// members from committing meanwhile, since a commit would make a new group look like one that has begun.
 func (g *coordinator) writeOwners(t *broker.Topic, events []*groupEvent) {
 	if !g.decideLate(t) {
 		for _, e := range events {
@@ -147,8 +148,8 @@ func (g *coordinator) writeOwners(t *broker.Topic, events []*groupEvent) {
 	g.groups.leaders.own(g, t, events)
 }
 
-// decideLate asks a topic's leaders again if it matters and is unknown whether the group has begun there. It reports
-// whether OWNER records may be written now. No lock is held.
+// decideLate asks a topic's leaders again whether the group has begun to read it, if that is still unknown and a member
+// would skip existing messages. It reports whether OWNER records may be written now. No lock is held.
 func (g *coordinator) decideLate(t *broker.Topic) bool {
 	mustWait := func() bool { return g.skips && g.undecided[t.Name()] && g.topics[t.Name()].topic == t }
 	g.mu.Lock()

@@ -183,7 +183,7 @@ func (s *Groups) askTopic(ctx context.Context, c call, topic string, asked, resu
 			numbers, parts = append(numbers, n), append(parts, p)
 		}
 	}
-	// take stores the results of the partitions led. A standalone broker serves all of them directly.
+	// take stores one node's reply, which has a result for each partition number in led, in the same order.
 	take := func(led []uint32, r *reply) {
 		for i, o := range r.Offsets {
 			results[led[i]] = o
@@ -198,7 +198,8 @@ func (s *Groups) askTopic(ctx context.Context, c call, topic string, asked, resu
 	attempt := func() error {
 		return s.leaders.each(ctx, t, numbers, c, func(c *call) { c.Offsets = asked.list(c.Partitions) }, take)
 	}
-	// Like COMMIT, a commit is tried once and does not wait for a leader, because heartbeats share the connection.
+	// A commit is not retried while a partition has no leader, because waiting would delay the member's heartbeats, which
+	// use the same connection. A read of offsets is retried.
 	if c.Verb == verbCommit {
 		return attempt()
 	}

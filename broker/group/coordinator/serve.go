@@ -15,9 +15,9 @@ import (
 
 var errNotLed = &protocol.Error{Code: protocol.NotLeader, Detail: "the node does not lead the partition"}
 
-// serve runs at a partition leader, and answers a call from the node that coordinates the groups. The first two verbs
-// concern all partitions of this node, and the others those that c names. Where a stale answer could do harm, it
-// confirms that this node is still the leader, because a former one may lack newer commits.
+// serve runs at a partition leader, and answers a call from the node that coordinates the groups. verbGroups and
+// verbTopics concern all partitions of this node, and the others those that c names. Where a stale answer could do
+// harm, it confirms that this node is still the leader, because a former one may lack newer commits.
 func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err error) {
 	switch c.Verb {
 	case verbGroups:

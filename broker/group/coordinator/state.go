@@ -50,7 +50,7 @@ func (s *Groups) snapshot(group string, topics ...*broker.Topic) snapshot {
 	return read
 }
 
-// trySnapshot is snapshot that also returns an error if the state of a partition is unknown.
+// trySnapshot is like snapshot, but also returns an error if the state of a partition is unknown.
 func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, error) {
 	if s.leaders != nil {
 		return s.leaders.snapshot(group, topics)
@@ -81,8 +81,9 @@ func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 
 // own appends the OWNER record r, which gives the partition to a member or to nobody, and returns its log index. late
 // says that the partition was added after the group began to read the topic. A group without a position there is then
-// given the offset 0, so that it gets the first messages or learns of their loss. So does a record for nobody: it is the
-// partition's first if the grant before it has failed, and a later coordinator cannot tell that such a partition is late.
+// given the offset 0, so that it gets the first messages or learns of their loss. This holds for a record that names no
+// member too. Such a record is the partition's first if the grant before it has failed, and a later coordinator could
+// then no longer tell that the partition is late.
 func own(p *broker.Partition, r *protocol.OwnerRecord, late bool) (index uint64, err error) {
 	if late && p.Groups().State(r.Group).Committed == offset.None {
 		return p.Groups().Begin(r, 0)

@@ -40,7 +40,7 @@ type Queue struct {
 	Dying     uint64 // messages that wait for their dead letters
 	AtKeyRate uint64 // messages that wait for the rate of their key
 	Paused    bool
-	HasRate   bool // which more workers cannot exceed
+	HasRate   bool // it has a rate limit, which more workers cannot exceed
 }
 
 // blame says why the queue makes its partition full, and what helps.

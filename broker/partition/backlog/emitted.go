@@ -8,9 +8,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A handler that publishes to its own topic holds a part of the backlog, so a full partition must accept what it emits.
-// Publishers are stopped meanwhile, so finite work adds a finite amount. A ceiling stops the rest: handlers that answer
-// each other without end, and a replay that feeds a slow queue.
+// A handler may publish (emit) messages to its own topic. Its job is part of the backlog and cannot finish until they
+// are stored, so a full partition must accept them. Publishers are stopped meanwhile, so finite work adds a finite
+// amount. A ceiling stops the rest: handlers that answer each other without end, and a replay that feeds a slow queue.
 
 const (
 	// growth is the factor by which emitted messages may multiply the backlog of a full partition.

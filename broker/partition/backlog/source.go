@@ -6,10 +6,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// A transaction that acks jobs or commits an offset is what drains its source, so max_backlog must not make full
-// partitions wait for each other. Such a transaction may always write to its own topic, unless it asks for the ceiling of
-// emitted.go. It may write to another full topic if its source is at least as far above the limit, so the fullest partition
-// of any cycle can continue. A target that nobody drains soon is the fuller one, and then holds back its sources.
+// A transaction that acks jobs or commits an offset drains its source partition. If max_backlog refused its messages,
+// full partitions could wait for each other forever. So such a transaction may always write to its own topic, unless it
+// is marked as emitted and so has the ceiling of emitted.go. It may write to another full topic if its source is at
+// least as far above the limit, so the fullest partition of any cycle can continue. A target that nobody drains soon
+// becomes fuller than its sources, and then holds them back.
 
 // OutputSource is what a target needs to know of a transaction's source to apply its limits. The zero value is a
 // publisher. Nodes exchange it as JSON.

@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file is how max_backlog applies to producers' transactions. A transaction waits only ahead of its first message in
-// a partition, because no reader gets past that message before the transaction ends.
+// This file is how max_backlog applies to producers' transactions. A transaction can be made to wait only before it
+// stores its first message in a partition, because no reader gets past that message before the transaction ends.
 //
 // Even that wait can be circular. The slowest reader may be stopped by another transaction that waits for this one, or be
 // a group whose offsets a waiting transaction will commit. A partition cannot see such a cycle, because clients send their
@@ -111,8 +111,9 @@ func (l *Limiter) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 	}
 	lastWasAborted := s.admissions > 0 && l.tracker.SkipAborted(s.end) >= written.Offset
 	if !lastWasAborted {
-		// A stopped group must stop the producers. But a program can also read without joining its group, and then
-		// take a transaction for each other partition before it comes to this one.
+		// A stopped group must stop the producers, so the admissions are limited. One is allowed for each partition, because
+		// a program can read without joining its group, and may run a transaction for every other partition before it comes
+		// to this one.
 		if !by.running && s.admissions >= l.log.Topic.Settings().Partitions {
 			return false
 		}

@@ -35,8 +35,9 @@ const (
 	VersionNewest = versionSectioned
 )
 
-// ErrFormat is wrapped by every error of Read. The file's checksum was right, so it means a bug, or
-// together with sealed.ErrNewer a later version. A later format needs a new version or section to be told from a bug.
+// ErrFormat is wrapped by every error of Read. The file's checksum was right, so the error means a bug, unless it also
+// wraps sealed.ErrNewer, which means that a later release wrote the file. A new format must therefore use a new version
+// or section, or it would look like a bug.
 var ErrFormat = errors.New("checkpoint: unknown body format")
 
 // Body is what a checkpoint holds.

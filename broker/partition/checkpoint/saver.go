@@ -52,13 +52,13 @@ type Locked interface {
 
 // Saved describes the last checkpoint.
 type Saved struct {
-	Index uint64 // that it covers
-	Older uint64 // that the one before it covers
+	Index uint64 // the last index that it covers
+	Older uint64 // the last index that the checkpoint before it covers
 	bytes uint64 // Appender.Appended when it was saved
 	body  int64  // its size
 	Dirty bool   // the state changed since
 
-	failed bool // the last attempt did, so the next is due
+	failed bool // the last attempt failed, so the next is due
 }
 
 // Rest is the pause between the urgent checkpoints of a node.
@@ -159,8 +159,8 @@ func (s *Saver) due(force bool) bool {
 
 // Encoded is the state at one moment.
 type Encoded struct {
-	Index  uint64 // that it covers
-	Newest uint64 // index that it depends on: committed offsets in the body can be newer than Index
+	Index  uint64 // the last index that it covers
+	Newest uint64 // the last index that it depends on: committed offsets in the body can be newer than Index
 	Bytes  uint64 // Appender.Appended
 	Body   []byte
 	chunks []ChunkID // that Body refers to

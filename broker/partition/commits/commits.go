@@ -31,7 +31,7 @@ type CommitMode uint8
 
 const (
 	AnyOffset CommitMode = iota // it moves the group back
-	Monotonic                   // it commits that position again
+	Monotonic                   // the group stays at its position, which is committed again
 )
 
 // CommitLog is the log that Commits appends to.

@@ -129,7 +129,8 @@ func (c *Groups) NoteStart(g protocol.GroupOffset) {
 	}
 }
 
-// unawaitedCommit is the Committer of NoteStart. After a failure the member can still read, and the next one tries again.
+// unawaitedCommit is the Committer of NoteStart. After a failure the member can still read, and the next member tries
+// again.
 type unawaitedCommit struct{}
 
 func (unawaitedCommit) Committed(int, error) {}
@@ -189,8 +190,8 @@ func (c *Groups) Reposition(r *protocol.OwnerRecord, to *uint64) (index uint64, 
 	return c.Own(r, to)
 }
 
-// Begin appends the OWNER record r together with the group's first position in the partition. Unlike in Reposition, a
-// record without a member is no seek, and keeps its epoch.
+// Begin appends the OWNER record r together with the group's first position in the partition. Reposition treats a
+// record without a member as a seek and gives it a new epoch, but Begin keeps the epoch of r.
 func (c *Groups) Begin(r *protocol.OwnerRecord, start uint64) (index uint64, err error) {
 	if _, err := c.partLog.Ready(); err != nil {
 		return 0, err

@@ -11,10 +11,10 @@ import (
 // A transaction commits a group's offset together with the messages that it has produced. If the owner could then commit
 // a lower offset, the input would be processed again. So the offset of a group's last transaction is kept as its minimum.
 
-// Transact commits a group's offset g as part of a transaction, whose TXN record write appends. The consumer has
-// processed the messages from the offset from on. If the group has already committed beyond from, the transaction would
-// repeat that work, and is refused. The offset also becomes the group's minimum, so that a delayed commit cannot undo
-// it.
+// Transact commits a group's offset g as part of a transaction. The callback write appends the transaction's TXN
+// record. The consumer has processed the messages from the offset from on. If the group has already committed beyond
+// from, the transaction would repeat that work, and is refused. The offset also becomes the group's minimum, so that a
+// delayed commit cannot undo it.
 //
 // Errors: protocol.Fenced; protocol.OutOfSequence if some of the input is already committed; those of write.
 func (c *Groups) Transact(g protocol.GroupOffset, from uint64, write func() (uint64, error)) error {
@@ -40,7 +40,7 @@ func (c *Groups) Transact(g protocol.GroupOffset, from uint64, write func() (uin
 	c.move(e, g.Offset, g.Epoch)
 	c.metadata.moved(g.Group, g.Offset)
 	c.pending.supersede(g.Group)
-	if waits { // it came first, and is written later
+	if waits { // an earlier commit is still waiting for its append, and must not undo this one
 		c.next.positions[gathered].offset = g.Offset
 	}
 	c.setMinimum(g)

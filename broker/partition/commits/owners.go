@@ -122,7 +122,8 @@ func (c *Commits) own(r *protocol.OwnerRecord, to *uint64, isSeek bool) (index u
 	if needsOwnerRecord {
 		c.out = protocol.AppendControl(c.out, protocol.ControlOwner, nil, r.AppendTo(nil))
 	}
-	// A new member's default position says nothing about the work of an open transaction, as a seek does.
+	// A seek overrides the offsets that open transactions hold for the group, but a new member's default position must
+	// not.
 	initial := !isSeek && before.Committed == offset.None && len(c.pending.byGroup[r.Group]) > 0
 	if to != nil {
 		var key []byte

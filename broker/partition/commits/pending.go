@@ -215,7 +215,7 @@ func (c *Commits) admitPending(r txn.Pending) error {
 	if err != nil {
 		return err
 	}
-	if _, gathered := c.next.indexOf[e]; gathered { // it came first, but would supersede this offset in the log
+	if _, gathered := c.next.indexOf[e]; gathered { // an earlier commit would be appended later, and supersede this offset
 		return &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("a commit of group %q is being written", r.Group)}
 	}
 	if n := c.pending.bytes + pendingBytes(r); n > maxMetadataBytes {
@@ -277,7 +277,8 @@ func (c *Commits) applyPending(g protocol.GroupOffset) {
 	c.move(e, g.Offset, g.Epoch)
 	c.metadata.moved(g.Group, g.Offset)
 	c.dropMinimum(g.Group, g.Offset)
-	if i, gathered := c.next.indexOf[e]; gathered && c.next.positions[i].mode == Monotonic { // it is written later
+	// A commit that is still waiting for its append must not undo this one.
+	if i, gathered := c.next.indexOf[e]; gathered && c.next.positions[i].mode == Monotonic {
 		c.next.positions[i].offset = max(c.next.positions[i].offset, g.Offset)
 	}
 	if owner := ownerEpoch(e); owner > g.Epoch {

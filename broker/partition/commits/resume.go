@@ -17,11 +17,13 @@ import (
 //
 // Only GROUP_RESUME writes a group's first record, so there is none below the metadata level of that request.
 
-// Resume returns the lowest and the highest offset from which the log can have lost records that a group has passed.
-// They differ if several epochs have begun, because any of them may be the one with the loss. Both are stored if the
-// log has lost none. In that case the group may store any offset of the present log epoch.
+// Resume checks the offset stored, which a group has kept elsewhere, against what the log may have lost. low and high
+// are the lowest and the highest offset at which a loss of records that the group has passed may begin. They differ if
+// several log epochs have begun since the group last resumed, because any of them may be the one with the loss. If the
+// log has lost no such record, both equal stored, and the group may store any offset of the present log epoch.
 //
-// Durability: that is committed. Errors: protocol.Fenced unless epoch is the newest; those of the log.
+// Durability: the group's RESUME record is committed. Errors: protocol.Fenced unless epoch is the newest; those of the
+// log.
 func (c *Groups) Resume(ctx context.Context, group string, epoch uint32, stored uint64) (low, high uint64, err error) {
 	r, index, err := c.resume(group, epoch, stored)
 	if err != nil {
@@ -52,7 +54,8 @@ func (c *Groups) resume(group string, epoch uint32, stored uint64) (r protocol.R
 	return r, c.index, nil
 }
 
-// NoteLogEpoch is called before the partition takes requests, with the offset at which its log ended when it opened.
+// NoteLogEpoch appends a RESUME record for each group whose last one is from another log epoch. end is the offset at
+// which the log ended when it was opened. It is called before the partition takes requests.
 func (c *Groups) NoteLogEpoch(end uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -29,7 +29,8 @@ func (c *Service) requestPurge(s *catalog.Settings) {
 	c.Request(false) // queues a compaction, unless one is queued or running
 }
 
-// purgeAborted rewrites the segments that have aborted frames without them, in a topic that is not compacted by key.
+// purgeAborted rewrites segments to remove the frames of aborted transactions. It is for a topic that is not compacted
+// by key.
 func (c *Service) purgeAborted(ctx context.Context) (r storage.CompactReport, err error) {
 	log, err := c.partLog.Ready()
 	if err != nil {

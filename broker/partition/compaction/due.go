@@ -11,8 +11,8 @@ import (
 )
 
 // A pin is the first index of the log that a compaction must leave alone. Dirty bytes are those of sealed segments that
-// were not compacted yet. A pin is a report to operators that a queue or a transaction keeps segments from being
-// compacted.
+// were not compacted yet. A retention.Pin is a report to operators that a queue or a transaction keeps segments from
+// being compacted.
 
 // Review clears outdated reports when a topic is not, or no longer, compacted by key. Nothing can hold its compaction
 // back then. Its earlier failures are forgotten too, unless another kind of rewrite is due and may still fail.
@@ -116,8 +116,8 @@ func (c *Service) sealOverdue(s *catalog.Settings) (overdue bool, err error) {
 	return true, err
 }
 
-// A topic is compacted early once its new messages take more than the disk's room divided by lowSpaceShare. A partition
-// with fewer than minEarlyBytes of them has too little to gain.
+// A topic is compacted early once its uncompacted messages take more than 1/lowSpaceShare of the disk's room. A
+// partition with fewer than minEarlyBytes of such messages has too little to gain.
 const (
 	lowSpaceShare = 4
 	minEarlyBytes = 256 << 10

@@ -34,7 +34,7 @@ func mergeSpan(s *catalog.Settings) time.Duration {
 
 // mergeAttempt is the last compaction by key that was allowed to merge. It is immutable.
 type mergeAttempt struct {
-	cleanBytes int64 // before its pin, when it had ended
+	cleanBytes int64 // the size of the compacted segments before its pin, when it ended
 	ended      int64 // ns since 1970
 
 	// inGrace means that it may have left segments apart because their tombstones expire at different times.

@@ -45,9 +45,9 @@ func (c *Service) pruningDue(s *catalog.Settings) bool {
 	return allowance != math.MaxInt64 && log.Usage().Readers > allowance
 }
 
-// prune removes the oldest records of readers until they take half of their allowance, and all that the archive is
-// waiting to lose. It first scans the log to count the records of each queue, and then rewrites it. It ignores the
-// limit on its rate if it is falling behind or the disk is filling up.
+// prune removes the oldest records of readers until they take half of their allowance, and all such records in the
+// segments that wait for a pruning before they are archived. It first scans the log to count the records of each queue,
+// and then rewrites it. It ignores the limit on its rate if it is falling behind or the disk is filling up.
 func (c *Service) prune(ctx context.Context) (r storage.CompactReport, err error) {
 	archived := c.retention.PruningAwaited()
 	defer c.retention.PruningEnded(archived)

@@ -21,7 +21,8 @@ const (
 )
 
 // pruningPlan chooses the records that a pruning removes: the oldest ones of the queues that have stored the most. A
-// queue within an equal share of what stays loses nothing, whatever the others store.
+// queue whose records take no more than an equal share of the remaining space loses none, however much the other queues
+// store.
 //
 // Ownership: one goroutine.
 type pruningPlan struct {
@@ -263,7 +264,7 @@ func (p *pruningPlan) generationIn(f protocol.Frame) uint32 {
 	case protocol.ControlLease, protocol.ControlSettle, protocol.ControlFilter, protocol.ControlRewind, protocol.ControlBatchCancel,
 		protocol.ControlDeadSteps:
 		fields := protocol.FieldsOf(f.Body())
-		if generation := fields.U32(); p.spent.Live[generation] { // each of them begins with it
+		if generation := fields.U32(); p.spent.Live[generation] { // each of these records begins with the generation
 			return generation
 		}
 	}

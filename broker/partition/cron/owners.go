@@ -9,8 +9,8 @@ import (
 
 var errNoServer = &protocol.Error{Code: protocol.Throttled, Detail: "the schedule has an owner, and waits until the broker's server has started"}
 
-// cronOwners is the cron.Owners of the broker's server, which knows the users. The scheduler starts before the server,
-// so until then owned schedules wait. Otherwise each restart would fire those of removed users.
+// cronOwners is the cronstate.Owners of the broker's server, which knows the users. The scheduler starts before the
+// server, so until then owned schedules wait. Otherwise each restart would fire the schedules of removed users.
 type cronOwners struct {
 	server atomic.Pointer[cronstate.Owners]
 }

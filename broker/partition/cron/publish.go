@@ -33,8 +33,8 @@ type cronRoute struct {
 	to   uint32
 }
 
-// routes lists each pair of a partition with pending occurrences and a partition to which they go. A source stays
-// pending until it has none left.
+// routes lists each pair of a partition with pending occurrences and a partition to which they go. A sending partition
+// stays in c.pending until all its occurrences are published.
 func (c *Publisher) routes() (list []cronRoute) {
 	c.turn.Lock()
 	defer c.turn.Unlock()

@@ -93,7 +93,8 @@ func (s *Service) reschedule(ctx context.Context, records []protocol.CancelRecor
 }
 
 // CancelOne cancels the message of a delayed batch whose ID has that jobwire.HashID, and waits for the commit. It
-// reports false if the batch is not waiting. The others keep their ticket: the batch is relocated without the message.
+// reports false if the batch is not waiting. The batch's other messages keep their ticket, and get a new SCHEDULE
+// record without the cancelled one.
 //
 // Errors: protocol.UnknownJob if the batch does not have the message; those of the log.
 func (s *Service) CancelOne(ctx context.Context, ticket, idHash uint64) (bool, error) {

@@ -21,14 +21,15 @@ const (
 	TicketBytes = 16
 
 	// staleFactor is how many records there may be for each waiting ticket before all are written anew. A queue that
-	// drains is rewritten each time that half of it has left, so rewriting never costs more records than the changes did.
+	// drains is then rewritten whenever half of its tickets have left, so a rewrite never takes more records than the
+	// changes that caused it.
 	staleFactor = 3
 
 	// ticketPage is how many tickets are listed at a time.
 	ticketPage = 256
 )
 
-// savedDelays is what the chunks have of a delay queue.
+// savedDelays records which part of a delay queue is stored in chunks.
 type savedDelays struct {
 	chunks  []checkpoint.ChunkID
 	records int      // in the chunks

@@ -121,8 +121,8 @@ func (d *Queue) list(m *protocol.ScheduleList, now int64, limit int) (reply prot
 	return reply, list
 }
 
-// longDelayQueue is the length from which a summary is reused for a second. Computing it reads every message, and
-// each page of a list has one.
+// longDelayQueue is the length from which a summary is reused for a second. Computing a summary visits every ticket,
+// and each page of a listing includes one.
 const longDelayQueue = 10_000
 
 // summary returns how many batches are due in each period, and the exact earliest due time, of which Next gives only a

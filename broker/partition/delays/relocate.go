@@ -20,9 +20,9 @@ const (
 )
 
 // Relocate keeps a few long delays from holding old segments. It copies the SCHEDULE records of waiting messages to the
-// end of the log, from the segments that retention would remove before the offset and the index keep. A ticket keeps
-// its number; after a crash, the later of its two records counts. moved reports that it has copied them all, and h
-// describes the delayed messages that were in the way.
+// end of the log, from the segments that retention would otherwise remove. Those are the segments that lie before both
+// the message at offset and the frame at the index keep. A ticket keeps its number; after a crash, the later of its two
+// records counts. moved reports that it has copied them all, and h describes the delayed messages that were in the way.
 //
 // It relocates only if at most half of the segments' bytes are still waiting. So it writes no more than it frees, and a
 // log holds at most about twice its delayed bytes beyond its limits. It pauses between steps, so that publishes go on.

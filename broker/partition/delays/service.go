@@ -1,8 +1,9 @@
 // Package delays keeps delayed messages until they are due. Each batch waits in a SCHEDULE record, whose index is its
 // ticket. The Queue of tickets is part of a partition's locked state, and the Service fires, cancels and lists them.
 //
-// A released message carries its ticket. It is its own proof of release, so a crash cannot separate it from a second
-// record. A cancelled message keeps its ID by default, because a late retry of the publish would undo the cancellation.
+// When a delayed message is published, its frame carries its ticket. No separate record says that it was published, so
+// a crash cannot keep one without the other. A cancelled message keeps its ID by default, because a late retry of the
+// publish would undo the cancellation.
 package delays
 
 import (

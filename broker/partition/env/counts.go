@@ -109,7 +109,7 @@ type CoordinatorCounts struct {
 }
 
 // NoteSuperseded adds to the metric of jobs that a newer job has replaced under the setting latest. The log records
-// those as expired, so they are recognized among a queue's decisions by their reason.
+// such jobs as expired, so they are recognized among a queue's decisions by their reason.
 func (c *Counts) NoteSuperseded(items []protocol.Settled) {
 	for i := range items {
 		if jobwire.SupersededBy(items[i].Reason) != 0 {

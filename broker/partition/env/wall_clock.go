@@ -11,7 +11,8 @@ type WallClock struct {
 	opened  int64 // now − elapsed when it was made, ns
 }
 
-// NewWallClock returns a clock from now, in ns since 1970, and a monotonic time in ns; nil = now never steps.
+// NewWallClock returns a clock that reads the wall time from now, in ns since 1970, and a monotonic time from elapsed,
+// in ns. If elapsed is nil, the wall time is assumed never to step.
 func NewWallClock(now, elapsed func() int64) *WallClock {
 	c := &WallClock{now: now, elapsed: elapsed}
 	_, c.opened = c.Read()
@@ -38,9 +39,10 @@ func (c *WallClock) Steady() int64 {
 // ClockWasSet reports whether a change of the clock's offset is a step rather than slewing: a second or more.
 func ClockWasSet(by int64) bool { return by <= -int64(time.Second) || by >= int64(time.Second) }
 
-// RebaseDeadline converts the deadline end, from a record written at at, to a clock that now shows now. If the clock was set
-// back since the record, the duration counts from now. A deadline before its record's time was already computed with
-// such a clock, because record times never decrease.
+// RebaseDeadline corrects a deadline from the log for a clock that was set back. end is the deadline, at is the time of
+// its record, and now is the present time. If now is before at, the deadline keeps its duration, counted from now. A
+// deadline that is before its own record's time is left alone: record times never decrease, so it was already computed
+// with the clock set back.
 func RebaseDeadline(end uint64, at, now int64) uint64 {
 	if at > now && end >= uint64(at) {
 		return end - uint64(at-now)

@@ -56,7 +56,7 @@ func (b *Backlog) Pending() bool { return !b.due.empty() }
 // there are none.
 func (b *Backlog) Due(limit uint64) (base, end uint64) { return b.due.base, min(b.due.end, limit) }
 
-// Examined notes that no waiting job in [base, end) is left that does not match.
+// Examined notes that the jobs in [base, end) have been examined, so that all which still wait there match the filter.
 func (b *Backlog) Examined(base, end uint64) {
 	if base <= b.due.base { // otherwise an earlier job has returned meanwhile
 		b.due.base = max(b.due.base, end)
@@ -66,8 +66,9 @@ func (b *Backlog) Examined(base, end uint64) {
 // Watch notes a leased job that does not match.
 func (b *Backlog) Watch(offset uint64) { b.running = b.running.with(span{offset, offset + 1}) }
 
-// NoteDecisions makes the watched jobs due that the decisions return to the queue, and reports whether there are any.
-// floor is the queue's oldest unsettled offset.
+// NoteDecisions looks for watched jobs (see Watch) that the queue's decisions return to the queue, as a retry does. It
+// makes them due for another examination, and reports whether it found any. floor is the queue's oldest unsettled
+// offset.
 func (b *Backlog) NoteDecisions(items []protocol.Settled, floor uint64) (returned bool) {
 	b.running.base = max(b.running.base, floor)
 	if b.running.empty() {

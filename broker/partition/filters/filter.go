@@ -37,7 +37,8 @@ type Filter struct {
 	matchedValues *match.ValueSet // nil without a pattern
 }
 
-// Set changes the pattern to a checked text, or removes it. If there was none, the messages before from pass unexamined.
+// Set changes the pattern to text, which the caller has validated, or removes it if text is empty. If the filter had no
+// pattern before, the messages before the offset from pass unexamined.
 func (f *Filter) Set(text string, from uint64) {
 	if text == f.text {
 		return

@@ -301,7 +301,7 @@ func (c *scan) applyTo(st Locked, f *Filter, stable uint64, recordAll bool) (cha
 	return isDue || hasOlder || wasCatchingUp != f.CatchingUp()
 }
 
-// Selector chooses one queue: by its generation, or by its name if that is 0.
+// Selector chooses one queue: by its generation, or by its name if the generation is 0.
 type Selector struct {
 	Name       string
 	Generation uint32
@@ -351,8 +351,8 @@ func (s *Scanner) refresh(queue Selector, recordAll bool) {
 	}
 }
 
-// Await returns when a queue has examined the messages before end that are stable now. An action on the others would have
-// no effect, and they would run later.
+// Await returns when a queue has examined the messages before end that are stable now. An action such as a purge would
+// miss unexamined messages, and they would run later.
 //
 // Errors: protocol.Throttled after patience; those of the log and of ctx.
 func (s *Scanner) Await(ctx context.Context, name string, end uint64) error {

@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// This file returns redriven steps to their flows. A DEAD_STEPS record is committed before a step's dead letter exists. While
-// a partition has dead steps, it compares new messages with them under its lock, and again on replay. A copy is therefore
-// ordered with every cancellation, whichever client has sent it. Package batches has the rules.
+// This file returns redriven steps to their flows. A DEAD_STEPS record is committed before a step's dead letter exists.
+// While a partition has dead steps, it compares new messages with them under its lock, and again on replay. A copy is
+// therefore ordered with every cancellation, whichever client has sent it. Package flowstate has the rules.
 
 const (
 	// deadStepLifetime is how long a queue remembers a dead step that retention has removed. Its letter may still exist.
@@ -90,8 +90,8 @@ func (q *Queue) ApplyDeadSteps(r *flow.DeadSteps) {
 	q.Batches.ApplyDeadSteps(r, q.owner.Now())
 }
 
-// ForgetDeadSteps forgets old dead steps, and half of all if they have outgrown the budget. That is logged, so that a replay
-// recognizes the same copies.
+// ForgetDeadSteps forgets old dead steps. If the memory budget is overdrawn, it also forgets recent ones, up to half of
+// all. It logs how many it forgets, so that a replay recognizes the same copies.
 func (q *Queue) ForgetDeadSteps() {
 	count := q.Batches.DeadSteps()
 	if count == 0 {

@@ -10,8 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file bounds the memory of open batches. Only their members can free it, so those are delivered first from half of
-// the limit on, and may open batches of their own beyond it.
+// This file bounds the memory of open batches. That memory is freed only when their members finish. So once half of the
+// limit is used, members are delivered before other jobs, and a member may open a batch of its own even beyond the
+// limit.
 
 const (
 	// maxBatchMemory is the limit on the open batches of a queue in one partition, in bytes.
@@ -78,9 +79,9 @@ func (q *Queue) admitBatch(job uint64, callback protocol.Frame) error {
 	return nil
 }
 
-// checkNesting refuses a batch of size bytes if it and the batches that contain it, which take around bytes, exceed the
-// memory limit on their own. The outer batches cannot end before the new one does, so waiting would not help, and the
-// error is not one that clients retry.
+// checkNesting refuses a new batch if it and the batches that contain it would by themselves exceed the memory limit.
+// size is the bytes of the new batch, and around is the bytes of the containing ones. The outer batches cannot end
+// before the new one does, so waiting would not help, and the error is not one that clients retry.
 func (q *Queue) checkNesting(around, size int64) error {
 	limit, setting := q.batchLimit(), batchSetting
 	if half := q.log.Node.Memory.Limit() / 2; half < limit {

@@ -38,7 +38,7 @@ type stepSource struct {
 }
 
 // newStepSource copies what placement needs to know of the job's queue, so that the steps can be placed without the
-// lock. The caller closes its reader, which holds nothing after an error.
+// lock. Unless it fails, the caller must close the result's frame reader.
 func (x *Service) newStepSource(in *txn.Input, kind flow.Kind, others OtherTopics) (stepSource, error) {
 	s := stepSource{log: x.log, others: others, job: in.Acks[0].Base, queue: in.Name}
 	log, err := x.log.Ready()
@@ -136,7 +136,7 @@ func (s *stepSource) partitionsOfKey(topics []string, key []byte) map[string]uin
 }
 
 // inheritsKey reports whether the steps in the job's topic get its key, and whether that includes the parts of a batch.
-// Unless the queue names inherit_key, they do not where a shared key does harm.
+// If the queue sets inherit_key, that decides. Otherwise they inherit the key except where sharing it does harm.
 func (s *stepSource) inheritsKey() (steps, parts bool) {
 	if value, named := protocol.TopicSettings(s.settings).Get(protocol.SettingInheritKey); named {
 		return value != 0, value != 0

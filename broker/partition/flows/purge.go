@@ -59,8 +59,9 @@ func owingCallbacks(b *flowstate.Batch) iter.Seq[*flowstate.Batch] {
 	}
 }
 
-// CancelBeforeDiscard cancels the batches that wait for single jobs which are about to be purged. That must end no other
-// job, so if a batch has further unfinished parts, or is itself a part, it changes nothing and returns one of the jobs.
+// CancelBeforeDiscard cancels the batches that wait for single jobs which are about to be purged. Cancelling a batch
+// must not end any other job. So if a batch has further unfinished parts, or is nested in another batch, it changes
+// nothing, and returns false with the offset of the job that cannot be purged.
 func (q *Queue) CancelBeforeDiscard(offsets []uint64) (refused uint64, ok bool) {
 	jobs := q.owner.Machine()
 	var parts []uint64

@@ -23,7 +23,8 @@ type Owner interface {
 	LogCancellation(layout flow.Layout, reason string)
 	// LogDeadSteps does the same for a DEAD_STEPS record.
 	LogDeadSteps(*flow.DeadSteps)
-	// LogCancelledID adds the mark by which a repeat of a job's ID is told of its cancellation. Only in Host.ChangeQueue.
+	// LogCancelledID marks a job's message ID as cancelled, so that a producer that repeats the ID learns of that. It may
+	// be called only within Host.ChangeQueue.
 	LogCancelledID(job uint64, redriven jobs.Originals)
 	// AppendDecisions makes that append. After an error the state has been rebuilt without it.
 	AppendDecisions() error

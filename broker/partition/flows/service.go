@@ -3,7 +3,7 @@
 // the state machine of open batches.
 //
 // The leader places the steps, because only it knows whether a job belongs to a batch. It accepts a part whose key
-// belongs to another partition, since a refusal would fail in production a flow that passes its tests on one partition.
+// belongs to another partition. If it refused, a flow that passes its tests on one partition would fail in production.
 //
 // A step inherits its job's key, or a tenant could escape its limit by returning steps. The parts of a batch in an
 // ordered queue do not, because they would run one at a time. With key_rate they do, since exceeding a provider's limit
@@ -42,7 +42,7 @@ type Host interface {
 type Service struct {
 	// HasDeadSteps is false if no queue remembers a dead step. The partition writes it under its lock.
 	HasDeadSteps atomic.Bool
-	// ExpectsCopies is false if no new message can be the copy of one. It is written likewise.
+	// ExpectsCopies is false if no new message can be the redriven copy of a dead step. The same lock guards writes.
 	ExpectsCopies atomic.Bool
 
 	log      *partlog.Log

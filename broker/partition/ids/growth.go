@@ -22,7 +22,8 @@ import (
 const (
 	// switchTime is how long after the change a producer may still choose among the former number of partitions.
 	switchTime = time.Minute
-	// settleTime adds a margin for clocks that differ. No ID is stored later in a partition that is not its present one.
+	// settleTime adds a margin for clocks that differ. After it, every ID is stored in the partition to which it now
+	// belongs.
 	settleTime = switchTime + 30*time.Second
 )
 
@@ -52,9 +53,10 @@ func Settled(in *env.Scope) bool {
 	return least >= settleTime
 }
 
-// PartitionsToAsk returns how many of the topic's partitions, from the first, can have a copy of a message that was
-// routed to this one. Of two copies in different partitions, one was routed for an earlier number of partitions, and so
-// is in a former one. Once the topic has settled, the copy that arrives is never that one.
+// PartitionsToAsk returns n such that only the partitions 0 to n-1 can have a copy of a message that was routed to this
+// one. If two copies are in different partitions, one of them was routed for an earlier number of partitions, and so is
+// in a partition that existed before the growth. Usually it is therefore enough to ask those. Until the topic has
+// settled, however, the arriving copy may be the one that was routed the old way, so an old partition asks all.
 func PartitionsToAsk(in *env.Scope) int {
 	s := in.Topic.Settings()
 	mayBeMisplaced := int(in.Number) < s.GrownFrom && !Settled(in)
@@ -94,7 +96,7 @@ func (r *Run) Routed() bool { return r.mostPartitions != 0 }
 // MostPartitions returns the highest number of partitions among which the producer chose.
 func (r *Run) MostPartitions() uint32 { return r.mostPartitions }
 
-// Query asks about the IDs of some messages. It is a sequence of idtable.Probe.
+// Query asks about the IDs of some messages. It is a sequence of idstate.Probe.
 type Query []byte
 
 // maxProbes bounds a Query, and so the time for which a partition is locked to answer it.
@@ -168,9 +170,10 @@ func (s *Shared) Claimed(q Query) bool {
 	return false
 }
 
-// ClaimAndAsk notes which messages of the run have their originals in another partition than here. ask returns the
-// answer of this one and of PartitionsToAsk. It reports false if another partition is about to store one of the
-// IDs, and the caller then tries again. Otherwise the IDs stay claimed until Release.
+// ClaimAndAsk notes which messages of the run have their originals in another partition. here is the number of this
+// partition. ask returns the combined answer of this partition and those that PartitionsToAsk selects. ClaimAndAsk
+// reports false if another partition is about to store one of the IDs, and the caller then tries again. Otherwise the
+// IDs stay claimed until Release.
 func (r *Run) ClaimAndAsk(here uint32, shared *Shared, ask func(Query) (Answer, error)) (done bool, err error) {
 	r.releaseClaims()
 	r.claimedIn = shared

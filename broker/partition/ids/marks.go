@@ -7,8 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The repeat of a job that was cancelled in a queue is told so, like that of a delayed one. A CANCEL record for ticket 0
-// has the job's idtable.Mark in its key, after markKey.
+// A producer that repeats the ID of a job which was cancelled in a queue is told of the cancellation, as it is for a
+// cancelled delayed message. The cancellation is logged as a CANCEL record for ticket 0, whose key is markKey followed
+// by the job's idstate.Mark.
 const markKey = "mark"
 
 // AddMarks remembers that the jobs with some message IDs were cancelled, so that a producer who repeats such an ID is

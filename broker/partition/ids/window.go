@@ -28,7 +28,7 @@ type Window struct {
 	*env.Scope
 	Table    idstate.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
 	chunks   []idChunk         // hold the oldest part of Table
-	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
+	settings *catalog.Settings // those of the last expiry, so that Offer takes id_window and max_ids from one version
 	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
 	shared *Shared
@@ -110,8 +110,9 @@ func (m *Window) Offer(r *Run, delayed bool) error {
 // largeTable is the size in bytes from which a table leaves room for the topic's other state.
 const largeTable = 32 << 20
 
-// neededFor returns the room that the budget must have to admit new IDs. A large table leaves a quarter of its further
-// size free, or a fast publisher would suspend the priorities and the rules for keys of the topic's queues.
+// neededFor returns the room that the budget must have to admit new IDs. A table that has grown beyond largeTable also
+// needs a quarter of that excess to stay free. Otherwise a fast publisher would fill the budget, and the topic's queues
+// would have to suspend their priorities and their rules for keys.
 func (m *Window) neededFor(ids int) int64 {
 	if ids == 0 {
 		return 0
@@ -154,9 +155,9 @@ func (m *Window) Restore(b []byte) error {
 	return idstate.ReadSnapshot(b, m.recaller())
 }
 
-// steadyTimes returns a function that converts the wall-clock time of a stored message, and reports whether it is within
-// its window. A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the
-// window restarts.
+// steadyTimes returns a function that converts the wall-clock time of a stored message, and reports whether it is
+// within its window. A forward jump of the clock does not count as age. While the clock is unconfirmed, the age is
+// unknown, so the message's window starts again.
 func (m *Window) steadyTimes() func(stored int64) (at int64, inWindow bool) {
 	var wall int64
 	if c := m.Node.Time; !c.Unconfirmed() {

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// A handle follows only the last successor of each job. This file finds the others, one level of the tree at a time,
-// because the client must ask the leader of each partition with its own rights.
+// A client's handle to a job follows only the last successor of each job. This file finds the other successors. It
+// lists one level of the tree at a time, because the client must ask the leader of each partition with its own rights.
 
 // ListBranches serves JOB_BRANCHES: it returns the state of one job and links to the jobs that it has started, so that
 // a client can walk the whole tree of a flow. For a batch, the links lead to its parts and callback. For successors,

@@ -14,7 +14,8 @@ import (
 // ReasonWithdrawn ends a callback that must wait for redriven steps.
 const ReasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
 
-// withheldPoll is when a wait for a withheld callback asks again, because a batch around it may have been cancelled.
+// withheldPoll is how soon a client that waits for a withheld callback asks again, because a batch around it may have
+// been cancelled.
 const withheldPoll = 5 * time.Second
 
 // readFate returns what the queue remembers of a step that has died, or of a callback that was taken back to wait for
@@ -127,7 +128,7 @@ func (f *follower) followPart(ctx context.Context, part *jobSearch, forCallback 
 
 // LetterWaits reports whether a job is dead, and its letter can still be redriven.
 func (x *Finder) LetterWaits(ctx context.Context, queue string, job uint64) (bool, error) {
-	j := x.search(x.host.OpenQueueAsItIs(queue)) // the cancellation that asks has waited
+	j := x.search(x.host.OpenQueueAsItIs(queue)) // the cancellation that calls this has already waited for the queue
 	j.Offset = job
 	err := j.describe(ctx)
 	if err == nil && j.State == protocol.StateDead {

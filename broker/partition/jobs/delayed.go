@@ -12,7 +12,8 @@ import (
 )
 
 // checkStillDelayed corrects the status of a job whose ticket is waiting. The ticket may hold a step of another queue.
-// The job may also have been cancelled in this queue, or without the other messages of its ticket.
+// The job may also have been cancelled in this queue only, or removed from its batch while the batch's other messages
+// still wait.
 func (j *jobSearch) checkStillDelayed(t delaystate.Ticket) error {
 	if isUnchanged := j.id != "" && t.Carried == 0 && j.remembersTicket(); isUnchanged {
 		return nil

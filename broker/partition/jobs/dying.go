@@ -9,15 +9,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 )
 
-// letterWait bounds the wait for a dead letter, because its topic can refuse it for any time.
+// letterWait bounds the wait for a dead letter, because its topic can refuse it indefinitely.
 const letterWait = 3 * time.Second
 
 // usualLetterWait is the part of letterWait for which a lookup blocks. It usually suffices, so that one request for a status
 // finds the job dead, and it is short, because the waits of many jobs share one lookup.
 const usualLetterWait = 250 * time.Millisecond
 
-// letterWaitLeft returns how much longer the report of a job's death may wait for its letter; 0 if it is not dead. A
-// death far in the future, as after a step of the clock, does not wait either.
+// letterWaitLeft returns how much longer a lookup may delay reporting a job's death while its letter is not stored. It
+// is 0 if the job is not dead. A death far in the future, as after a step of the clock, does not wait either.
 func letterWaitLeft(f *jobwire.Finding, now int64) time.Duration {
 	age := time.Duration(now - int64(f.At))
 	if f.State != protocol.StateDead || age.Abs() >= letterWait {
@@ -68,8 +68,8 @@ func (x *Finder) awaitPartLetters(ctx context.Context, queue string, parts []job
 	return x.awaitLetters(ctx, queue, offsets, longest)
 }
 
-// AwaitLetters waits up to letterWait until none of some jobs, which have just died, is dying. A client that is then
-// told of their deaths finds their letters, and can redrive them at once.
+// AwaitLetters waits up to letterWait until the dead letters of the jobs at offsets, which have just died, are stored.
+// A client that is then told of their deaths finds their letters, and can redrive them at once.
 //
 // Errors: protocol.UnknownSubscription; those of the partition and of ctx.
 func (x *Finder) AwaitLetters(ctx context.Context, queue string, offsets []uint64) error {
@@ -99,7 +99,7 @@ func (x *Finder) awaitLetters(ctx context.Context, queue string, offsets []uint6
 
 // watchDying returns a channel that the queue's next change closes, or nil if none of the jobs is dying.
 func (x *Finder) watchDying(queue string, offsets []uint64) (changed <-chan struct{}, err error) {
-	q, err := x.host.OpenQueueAsItIs(queue).Lock() // the caller has waited for it
+	q, err := x.host.OpenQueueAsItIs(queue).Lock() // the caller has already waited for the queue
 	if err != nil {
 		return nil, err
 	}

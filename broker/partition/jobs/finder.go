@@ -44,7 +44,7 @@ type Host interface {
 
 	// HasDeadSteps is false if no queue remembers a dead step.
 	HasDeadSteps() bool
-	// LetterFate calls FindLetterFate where a topic may have the letter.
+	// LetterFate calls FindLetterFate in the dead-letter topic with that name, wherever the letter may be stored.
 	LetterFate(ctx context.Context, topic string, d Death) (LetterFate, error)
 }
 
@@ -66,7 +66,7 @@ type Queue struct {
 	Now          int64 // when the lock was taken, in ns since 1970
 	Source       letters.LetterSource
 	DeadLetter   string        // the topic of its dead letters
-	TTL          time.Duration // that the topic's settings give its jobs; 0 = none
+	TTL          time.Duration // the time to live of its jobs, by the topic's settings; 0 = none
 	Machine      *queue.Queue
 	Batches      *flowstate.Table
 	OutcomeIndex *logindex.Index   // where the log has the failures and the end of each offset

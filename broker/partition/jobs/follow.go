@@ -91,8 +91,8 @@ func (j *jobSearch) mayHaveLostLink() bool {
 	return log.RemovedFrom(logread.IndexOfOffset(log, j.Offset)).Links
 }
 
-// afterLostLink fails, unless the job is a withheld callback. That never had a record of its end, and the queue knows
-// what has become of it.
+// afterLostLink handles a job for which mayHaveLostLink is true. It returns an error, unless the job is a withheld
+// callback. Such a callback never had a record of its end, and the queue knows what has become of it.
 func (f *follower) afterLostLink(ctx context.Context, j *jobSearch) (next uint64, err error) {
 	fate, _, err := j.readFate()
 	switch {

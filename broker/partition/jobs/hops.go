@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// hopsTime is after how long FindHops answers with what it has.
+	// hopsTime is how long FindHops works before it answers with what it has.
 	hopsTime = 250 * time.Millisecond
 	// nearbyOutput is how many frames after one successor the next is looked for, before it is searched by its time.
 	nearbyOutput = 1024

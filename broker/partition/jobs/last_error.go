@@ -37,7 +37,7 @@ func (x *Finder) Inspect(ctx context.Context, m *jobwire.Selection) (report jobw
 			last, _ := q.Machine.LastFailure(offset)
 			it := jobwire.Item{State: q.Machine.State(offset), Done: remembersDeaths, Error: last.Error}
 			_, cancelledEarlier := slices.BinarySearch(earlier, offset)
-			// A rewind makes the job ready until it has found the cancellation.
+			// After a rewind, a cancelled job looks ready until the queue has found its cancellation in the log.
 			isFinished := it.State == protocol.StateAny || it.State == protocol.StateSettled || q.Machine.IsRepeat(offset)
 			if fate, _ := q.Batches.FateOf(offset); fate.Cancelled != "" {
 				it.Error = fate.Cancelled

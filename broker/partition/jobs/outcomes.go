@@ -105,7 +105,8 @@ func (j *jobSearch) scanOutcomes(ctx context.Context, ranges []logindex.Range, f
 	return err
 }
 
-// from returns the known records of ranges from the index first on. If s covers another part, it starts over.
+// from returns the records of ranges that s has already read, from the index first on. If s holds another part of the
+// log, it is emptied.
 func (s *sharedOutcomes) from(ranges []logindex.Range, first uint64) []outcomeRecord {
 	covers := slices.Equal(s.ranges, ranges) && s.first <= first && first <= s.next
 	if !covers {

@@ -22,10 +22,11 @@ import (
 // No link between the steps of a flow is stored. A successor is the last message after the TXN_RELAY record of the
 // transaction that acked the job, and a callback names the job that returned its batch.
 
-// relayPoll is when a wait asks again for a successor that is on its way to its partition.
+// relayPoll is how soon a waiting client asks again for a successor that is on its way to its partition.
 const relayPoll = 20 * time.Millisecond
 
-// outputLeadTime is how long before the time in its serial an output is expected at the earliest.
+// A transaction's serial number is about the time of its decision. The search for its messages begins outputLeadTime
+// before that time.
 const outputLeadTime = 100 * time.Millisecond
 
 // continuation is what a jobSearch knows of the flow after its job, besides the Details.
@@ -305,7 +306,8 @@ func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jo
 	return page, x.unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
 }
 
-// checkCallID refuses a request whose job lacks the ID that it gives. That ID may be all that entitles it to the result.
+// checkCallID refuses a request that gives a call ID which the job does not have. Knowing that ID may be the client's
+// only right to read the result.
 func (x *Finder) checkCallID(frames *storage.FrameReader, m *jobwire.ResultRead) error {
 	if m.CallID == "" {
 		return nil

@@ -22,8 +22,9 @@ const (
 	maxHolder = 200
 )
 
-// SendForGroup stores the dead letters of records that a consumer group has given up, except those that are waiting
-// already. The caller has checked that the offsets ascend and are visible. owns fails if the member has lost the partition.
+// SendForGroup stores dead letters for the records that a consumer group has given up, except for records that already
+// have a waiting letter. The caller has checked that the offsets ascend and are visible. owns fails if the member has
+// lost the partition.
 //
 // Durability: the letters are committed.
 func (s *Sender) SendForGroup(ctx context.Context, mover *Mover, m *protocol.GroupDeadLetters, owns func() error) error {
@@ -107,7 +108,7 @@ type unlettered struct {
 	from  uint64
 }
 
-// withoutRepeats returns the records of m that need a letter. end is that of the dead-letter partition.
+// withoutRepeats returns the records of m that need a letter. end is the end offset of the dead-letter partition.
 func (s *queueSender) withoutRepeats(ctx context.Context, m *protocol.GroupDeadLetters, end uint64) ([]queue.Dying, error) {
 	dying, owner := dyingOf(m, s.log.Node.Now()), letterOwner{m.Group, m.Epoch, s.to.ID()}
 	first, next := dying[0].Offset, dying[len(dying)-1].Offset+1
@@ -125,8 +126,9 @@ func (s *queueSender) withoutRepeats(ctx context.Context, m *protocol.GroupDeadL
 	return dying, err
 }
 
-// withoutRecent deletes the records whose letters are waiting just before end, or after it. noneLater is true if it is
-// known that no later record has such a letter. It sets the source's Since to the time of the first record.
+// withoutRecent removes from dying the records that already have a waiting letter. It searches the dead-letter
+// partition from repeatWindow letters before the offset end. noneLater is true if it is known that no later record has
+// such a letter either. It sets the source's Since to the time of the first record.
 func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, end uint64) (_ []queue.Dying, noneLater bool, err error) {
 	r := s.log.Storage.FrameReader()
 	defer r.Close()
@@ -138,7 +140,7 @@ func (s *queueSender) withoutRecent(ctx context.Context, dying []queue.Dying, en
 		s.source.Since = int64(record.Timestamp) // an older letter belongs to a deleted topic of this name
 		target := Partition(s.source.Partition, s.to.Partitions())
 		query := LetterQuery{Source: s.source, Offsets: offsetsOf(dying[i:]), From: end - min(end, repeatWindow), Newest: true}
-		query.OrLater = len(dying) > 1 // the request for several letters has the level that this needs
+		query.OrLater = len(dying) > 1 // a request with several letters implies the metadata level for OrLater
 		found, err := s.to.Find(ctx, target, &query)
 		isFound := func(d queue.Dying) bool { return slices.Contains(found, d.Offset) }
 		return slices.DeleteFunc(dying, isFound), err == nil && query.OrLater && len(found) == 0, err

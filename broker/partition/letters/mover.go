@@ -84,9 +84,9 @@ func (m *Mover) Move(ctx context.Context) (left bool) {
 	}
 }
 
-// round gives each pending partition one turn, and returns those that may have more letters. They stay pending. So does
-// one with a queue that has failed or was refused; left reports those. A queue that has failed gets a turn only with
-// retries. Only one round runs at a time.
+// round gives each pending partition one turn, and returns those that may have more letters. They stay pending. A
+// partition also stays pending if one of its queues has failed or was refused, and left reports whether there is such a
+// partition. A queue that has failed gets a turn only if retries is true. Only one round runs at a time.
 func (m *Mover) round(ctx context.Context, retries bool) (busy map[*Sender]bool, left bool) {
 	defer m.Hold()()
 	busy = make(map[*Sender]bool)

@@ -112,7 +112,8 @@ func (r *Receiver) FindPage(ctx context.Context, q *PageQuery) (page Page, err e
 		}
 		died, _ := deadAt(letter.Headers) // a letter without a time is older than any record
 		died = min(died, int64(letter.Timestamp)+int64(clockSlack))
-		// Its redriven copy may have gone to the replaced topic, and then only the restored record is left.
+		// A letter from before a restore is left out if it is settled. Its redriven copy may have gone to the topic that the
+		// restore replaced, so the restored record may be the only one left.
 		if outdated := died < q.Restored && r.host.Settled(letter.Offset); !outdated {
 			page.Letters = append(page.Letters, FoundLetter{Offset: offset, DeadAt: died})
 		}

@@ -56,9 +56,10 @@ type LetterQuery struct {
 	// it is 0. Append then lets their new letters replace the earlier ones.
 	ReplayedFrom int64 `json:",omitempty"`
 
-	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
-	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
-	// for any other source.
+	// A source that was restored from a backup delivers messages again, and reuses offsets. Restored is the time of the
+	// restore, in ns since 1970. Older letters belong to the deleted topic, except for waiting letters of messages below
+	// the offset RestoredEnd, which is the source's DyingEnd at the time of the backup. Both fields are 0 for any other
+	// source.
 	Restored    int64  `json:",omitempty"`
 	RestoredEnd uint64 `json:",omitempty"`
 }
@@ -108,8 +109,9 @@ type originReader struct {
 	err    error // the first; it voids the search
 }
 
-// genuine reports whether a letter whose headers name the source counts. A group leaves out the records that have
-// letters, and whoever may write to this topic can publish any headers. So a group's letter must have the broker's mark.
+// genuine reports whether a letter whose headers name the source can be trusted. A group skips the records that have
+// letters, and whoever may write to this topic can publish any headers. So a group's letter counts only if the broker
+// has marked its frame.
 func (o *originReader) genuine(letter *protocol.Record) bool {
 	if !o.source.isGroup() {
 		return true

@@ -58,8 +58,8 @@ type Batch struct {
 	MayHaveSteps    bool
 	LettersMayExist *atomic.Bool // the queue's flag: an earlier attempt may have written letters
 
-	// Exceptional says that the batch ends early, or has died before a rewind. Its letters are searched for in any case, and
-	// that tells nothing about the queue's other messages.
+	// Exceptional says that the batch was cut short, or that its messages died before a rewind. Its letters are then
+	// always searched for, and the result says nothing about the queue's other messages.
 	Exceptional bool
 }
 

@@ -125,8 +125,8 @@ func (d *Locked) gather() {
 	}
 }
 
-// refusal turns dedupe.ErrRepeats into an error for the client. TakeAll has already handled a repeat of an earlier run,
-// so here it means that one run contains the same batch twice.
+// refusal turns producerstate.ErrRepeats into an error for the client. TakeAll has already handled a repeat of an
+// earlier run, so here it means that one run contains the same batch twice.
 func refusal(err error) error {
 	if errors.Is(err, producerstate.ErrRepeats) {
 		return &protocol.Error{Code: protocol.OutOfSequence, Detail: "a run contains the same batch twice"}

@@ -93,7 +93,7 @@ func (t *Table) MarkOrphaned(open txnstate.Open) bool {
 	return d.Tracker.MarkOrphaned(open)
 }
 
-// TrimTracker lets the tracker of transactions drop what it no longer needs; see tracker.Writer.Trim. It goes through
+// TrimTracker lets the tracker of transactions drop what it no longer needs; see txnindex.Writer.Trim. It goes through
 // this table because the table's lock guards all changes of the tracker.
 func (t *Table) TrimTracker(s *catalog.Settings) {
 	if !t.tracker.InUse() {

@@ -151,10 +151,14 @@ func (l *Limiter) Shift(by int64) {
 	}
 }
 
-// Allowance returns how many messages the rate lets the queue lease now. With shared, the tokens come from partition 0,
-// so it only says whether asking is worthwhile: 0 or no limit. So it does for a queue that has only a key_rate.
-// Otherwise the partition fills its own bucket at an equal part of the rate. Nothing is allowed while an earlier lease
-// is stuck waiting for its commit. If anyReady jobs are held back, Next says when to wake the consumers.
+// Allowance returns how many messages the rate lets the queue lease now. That is normally the number of tokens in the
+// partition's own bucket, which fills at an equal part of the rate.
+//
+// That bucket is not used if the tokens come from partition 0 (shared), or if the queue has only a key_rate. The result
+// is then a yes or no: math.MaxInt if the queue may try to lease, and 0 if it must wait.
+//
+// The result is always 0 while an earlier lease is stuck waiting for its commit. anyReady says that the queue has ready
+// jobs. If they must wait, Allowance schedules a wake-up of the consumers; see Next.
 func (l *Limiter) Allowance(log *partlog.Log, shared, anyReady bool, now int64) int {
 	stalled := l.commitStalled(log, now)
 	if onlyKeyRate := l.PerDay == 0; shared || onlyKeyRate {

@@ -11,12 +11,14 @@ import (
 
 // This file shares a queue's max_in_flight among its partitions. One slot is one leased message.
 //
-// No partition keeps the books, so there is nothing to recover after a failover. One that needs more slots first claims
-// them, then counts those of all the others, and keeps as much of its claim as fits. Of two that do so at once, at least
-// one sees the other's claim. It keeps its slots for later leases, so a queue that stays below its limit rarely counts.
+// No partition keeps a central count, so there is nothing to recover after a failover. A partition that needs more
+// slots first claims them. It then asks all the others how many they have (a count), and keeps as much of its claim as
+// fits. If two partitions do so at once, at least one sees the other's claim. A partition keeps its slots for later
+// leases, so a queue that stays below its limit rarely needs a count.
 //
-// If too few are free, the partition joins a line and counts again. That takes the unused slots from all that are not
-// before it in the line. While any partition waits, a slot serves for one lease only, so the partitions take turns.
+// If too few are free, the partition joins a line and counts again. That second count takes the unused slots away from
+// every partition that is not ahead of it in the line. While any partition waits, a slot serves for one lease only, so
+// the partitions take turns.
 
 const (
 	// shortestWait is the pause before consumers ask again after they have lost a race for a slot, ns.
@@ -46,7 +48,7 @@ type Slots struct {
 	wake   int64  // when its consumers may ask again; 0 = they are not held back
 
 	contested  bool // another partition may be waiting
-	visited    bool // one has said so since BeginPassOn
+	visited    bool // a waiting partition has counted since BeginPassOn
 	seen       int  // the leases at the last call of ShouldPassOn
 	mustPassOn bool // it has given up slots or a claim since then
 
@@ -102,8 +104,8 @@ func (s *Slots) Room(leased int) int {
 	return max(0, s.allowed-leased)
 }
 
-// Covers returns the largest request that the partition serves without counting. With a generous limit it rather serves a
-// part of the request than count.
+// Covers returns the largest request that the partition serves without asking the others for slots. With a generous
+// limit, any free slot is enough, and a larger request is served only in part.
 func (s *Slots) Covers(leased int) int {
 	room := s.Room(leased)
 	if room > 0 && s.generous() {
@@ -177,7 +179,8 @@ func (s *Slots) awaitsMissing(missing int, now int64) bool {
 	return now-s.missingSince < failover
 }
 
-// Answer returns the partition's part of another's count. own is its place in the line, and asker that of the other.
+// Answer replies to another partition that is counting the slots. own is this partition's place in the line, and asker
+// is the other's place. If the asker waits and this partition is not ahead of it, this one gives up its unused slots.
 func (s *Slots) Answer(own, asker clusterapi.SlotTurn, leased int, now int64) clusterapi.SlotCount {
 	ahead := own.Before(asker)
 	if asker.Ticket != 0 {
@@ -224,7 +227,8 @@ func (s *Slots) RetrySoon(now int64) {
 // Freed ends the wait of the consumers, because a slot is free.
 func (s *Slots) Freed() { s.wake, s.freed = 0, true }
 
-// ShouldPassOn reports whether the partition may have left a slot free since the last call, which another waits for.
+// ShouldPassOn reports whether, since the last call, the partition may have freed a slot for which another one is
+// waiting.
 func (s *Slots) ShouldPassOn(leased int) bool {
 	wanted := s.contested || s.wake != 0
 	should := s.mustPassOn || wanted && leased < s.seen
@@ -235,7 +239,8 @@ func (s *Slots) ShouldPassOn(leased int) bool {
 // BeginPassOn is called before the count for NextInLine.
 func (s *Slots) BeginPassOn() { s.visited = false }
 
-// NextInLine returns the partition that is to be told of a free slot, if there is one. all is the count of all partitions.
+// NextInLine returns the partition that is to be told of a free slot, if there is one. all is the combined answer of
+// all partitions to a count.
 func (s *Slots) NextInLine(all clusterapi.SlotCount) (partition uint32, found bool) {
 	if all.Waiting == 0 && !s.visited {
 		s.contested = false

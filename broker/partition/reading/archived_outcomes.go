@@ -34,7 +34,7 @@ type outcomeWindow struct {
 	hidden   []txn.Range // ascending
 }
 
-// rangeAfter returns the first of the ascending ranges that ends after an offset, or tracker.NoRange.
+// rangeAfter returns the first of the ascending ranges that ends after an offset, or txnindex.NoRange.
 func rangeAfter(list []txn.Range, offset uint64) txn.Range {
 	if i := sort.Search(len(list), func(i int) bool { return list[i].End > offset }); i < len(list) {
 		return list[i]

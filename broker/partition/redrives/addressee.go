@@ -26,8 +26,8 @@ type Queue struct {
 }
 
 // Admit checks the frames of a publish that are redriven to a particular queue. It refuses them if the topic has no
-// such queue, or if that queue's filter excludes them, so that their dead letters stay. In a frame for only one queue,
-// it writes the ticket that is stored, in place. The frames have been verified.
+// such queue, or if that queue's filter excludes them, so that their dead letters stay. A frame for only one queue is
+// changed in place, so that its ticket names that queue by its generation. The frames have been verified.
 func (t Topic) Admit(frames []byte) error {
 	for len(frames) > 0 {
 		var f protocol.Frame

@@ -48,12 +48,12 @@ type Search struct {
 	// KeyMoved reports whether another partition may have had a key's jobs since a time, in ns since 1970. It may be nil.
 	KeyMoved func(key []byte, since int64) bool
 
-	queueStart uint64 // nor does a job before this offset
+	queueStart uint64 // a job before this offset replaces none
 	end        uint64 // the offsets before it are still to be read
 	window     uint64
 	here       txn.Target
 	reached    int64                    // when the first job of the last window was appended, ns since 1970
-	aborted    func(offset uint64) bool // such a job replaces none
+	aborted    func(offset uint64) bool // an aborted job replaces none
 
 	unreached []uint64                  // the redriven jobs before end, ascending
 	open      map[uint64][]*redrivenJob // by the hash of the key: those whose originals are still to be found
@@ -119,7 +119,8 @@ func (r *redrivenJob) compareWith(job keyedJob) (decided bool) {
 	return decided
 }
 
-// NewSearch begins a search for the jobs at some offsets, in a queue of the partition here that begins at first.
+// NewSearch begins a search for the redriven jobs at offsets. here is the queue's partition, and first is the offset at
+// which the queue begins.
 func NewSearch(here txn.Target, first uint64, offsets []uint64, aborted func(uint64) bool) *Search {
 	slices.Sort(offsets)
 	return &Search{here: here, queueStart: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted,

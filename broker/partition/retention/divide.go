@@ -13,21 +13,22 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Only whole segments can be removed. If a trim or a lowered limit ends inside one, it is divided first. Under an unchanged
-// limit segments are sealed in time, and none is divided.
+// Only whole segments can be removed. If a trim or a lowered limit ends inside a segment, that segment is divided
+// first. While a limit stays the same, segments are sealed early enough that none needs dividing.
 
 const (
 	// quickDivision is the largest segment that is divided at once. Larger ones wait for the compactor, so that they
 	// hold up neither a request nor the maintenance of other partitions.
 	quickDivision = 64 << 20
-	// divisionPatience ends such a division too, if it waits behind other rewrites on a full disk.
+	// divisionPatience is how long even a quick division may take, as when it waits behind other rewrites on a full disk.
+	// It is then left to the compactor.
 	divisionPatience = 10 * time.Second
 	// ageSlack allows for the rounds of maintenance that seal and remove a segment.
 	ageSlack = time.Minute
 )
 
-// CompactRate returns the bytes per second that a rewrite may read; 0 = no limit. While a disk is full, no publish is
-// left that it could delay.
+// CompactRate returns the bytes per second that a rewrite may read; 0 = no limit. There is no limit while a disk is
+// full, because publishes are refused then, so the rewrite cannot delay any.
 func (r *Service) CompactRate() int64 {
 	if r.appender.DiskFull() {
 		return 0
@@ -40,10 +41,11 @@ func (r *Service) CompactRate() int64 {
 // ends is divided. spared means that the division is still pending, and the size limit must not remove that segment
 // yet. r.turn is held.
 //
-// A restart or a new leader does not know whether the limits were lowered. The size and age of the segment then show
-// the large changes. A segment that is slightly too large goes whole at once, but one that is slightly too old would
-// stay for up to another retention. So the age limit counts as lowered when the disk is first found full. Once is
-// enough, and spares a full disk a rewrite in every round for the few messages that have aged meanwhile.
+// After a restart or a change of leader, it is unknown whether the limits were lowered. A large change shows in the
+// size or age of the segment, but a small one does not. That matters only for the age limit: a segment that is slightly
+// too large is removed whole at once, whereas one that is slightly too old would stay for up to another retention
+// period. So the age limit counts as lowered when the disk is first found full. It counts so only once, or every round
+// would rewrite a segment on a full disk for the few messages that have aged meanwhile.
 func (r *Service) divideOverdue(ctx context.Context, s *catalog.Settings, b bounds) (spared bool, err error) {
 	if r.awaitsCompactor() {
 		return true, nil

@@ -11,9 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// A handle is followed through every step of its flow. Before retention removes the jobs of a queue with retain, it
-// therefore follows them too, and stops at the first whose flow is needed. Each partition on a flow's way does that for
-// its own steps. Nothing is stored: a new leader begins again at the start of the log.
+// A client that holds a job's handle reaches the current step of its flow through all the earlier steps. So before
+// retention removes the jobs of a queue with retain, it follows their flows in the same way, and stops at the first job
+// whose flow is still needed. Each partition that a flow passes through does that for its own steps. Nothing is stored:
+// a new leader begins again at the start of the log.
 
 const (
 	// surveyTime is about how long one round of maintenance follows the flows of a partition.

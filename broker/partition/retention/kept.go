@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Segments are thinned if at most one in thinShare of their messages is needed. So what stays past the retention is at
-// most thinShare times what is needed.
+// Segments are thinned if at most 1/thinShare of their messages are needed. So what stays past the retention is at most
+// thinShare times what is needed.
 const thinShare = 4
 
 // ThinningsPerRetention is how often a partition is thinned within the topic's retention, unless the disk is full.
@@ -77,7 +77,8 @@ func (r *Service) thinningEnd(overdue storage.End, s *catalog.Settings) (storage
 }
 
 // mostKept returns how many of the messages before the offset stop a thinning may keep. With more, the rewrite would
-// free too little. On a full disk one message is enough, and gains is false if the last thinning has left none.
+// free too little. On a full disk, removing even one message is worth it. gains is false if the last thinning has left
+// none to remove.
 func (r *Service) mostKept(stop uint64, s *catalog.Settings) (most uint64, gains bool) {
 	start := r.partLog.Storage.Start()
 	if !r.ThinsUrgently(s) {

@@ -17,7 +17,8 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// maxListed bounds the jobs and the delayed steps that a rewrite by key or a pruning lists. With more, it spares all links.
+// maxListed bounds the jobs and the delayed steps that a rewrite by key or a pruning lists. If there are more, the
+// rewrite keeps every record that links a job to the next one.
 const maxListed = 1 << 20
 
 // keptJobs is the jobs that a rewrite keeps with their history, and the flows that are still needed.

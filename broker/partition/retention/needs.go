@@ -101,8 +101,9 @@ func (r *Service) Needs(ctx context.Context, rewrite Rewrite) (_ *Needs, err err
 	return n, nil
 }
 
-// idleSince reports whether a checkpoint at upto would gain nothing over the one at covered: the segments that the latter
-// does not cover whole have only a few NOOP records. Checkpoints, elections and the sealing of a replica's segment write those.
+// idleSince reports whether a checkpoint at the index upto would gain nothing over the existing one at the index
+// covered. That is so if the segments that are not yet wholly covered hold only a few NOOP records. Checkpoints,
+// elections and the sealing of a replica's segment write such records.
 func (r *Service) idleSince(covered, upto uint64) bool {
 	const maxRecords = 64 // bounds the replay
 	after := covered
@@ -228,8 +229,8 @@ func (r *Service) addOpenFlows(ctx context.Context, n *Needs) error {
 }
 
 // addParts makes a rewrite keep what dead callbacks would read after a redrive. A part can continue in further steps,
-// so that is all steps of their flows while their batches ran. It follows addOpenFlows, which finds out whose letters
-// still wait.
+// so it keeps all steps of their flows from the time when their batches ran. It must be called after addOpenFlows,
+// which finds out which callbacks still have a waiting letter.
 func (r *Service) addParts(ctx context.Context, n *Needs, dead []flowstate.DeadCallback) error {
 	log := r.partLog.Storage
 	n.parts = keptJobs{most: maxListed}

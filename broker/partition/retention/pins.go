@@ -33,7 +33,8 @@ func (r *Service) NewPin(h *protocol.PartitionHold, bytes int64) *Pin {
 	if h.By == protocol.HeldBySpace || h.Consumers == 0 && !h.By.IsTransaction() {
 		limit = behindWithoutConsumers
 	}
-	// The time is 0 for a message that is damaged or was compacted, which a queue that keeps up does not wait at.
+	// h.Since is 0 for a message that is damaged or was compacted. The queue then counts as behind, because one that keeps
+	// up never waits at such a message.
 	behind := time.Duration(r.partLog.Node.Now()-int64(h.Since)) >= limit
 	return &Pin{PartitionHold: *h, Lasting: h.By != protocol.HeldByDelayed && behind}
 }

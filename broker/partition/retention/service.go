@@ -13,8 +13,9 @@
 // Delayed messages are copied forward only when at most half of a range's bytes are waiting. Otherwise a log with more
 // waiting bytes than its limit would be copied for ever.
 //
-// A thinning moves the start of the partition for readers. An offset cannot show whether its reader began before or
-// after a gap appeared, so an error at every gap would stop new readers too.
+// A thinning moves the partition's start for readers past the thinned segments. The alternative, an error at every gap,
+// would also stop new readers, because an offset does not show whether its reader began before or after the gap
+// appeared.
 //
 // The records of readers are pruned, and do not count toward retention_bytes. If they counted, a reader could remove
 // the messages of others, and refusing them would stop the acks that drain a queue.

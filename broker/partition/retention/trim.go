@@ -73,7 +73,8 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 		absent, exact = r.countAbsent(offset, mode.countBudget())
 		done, err = r.trimTo(ctx, offset, mode)
 	}
-	// Its first step gives up the missing segments and trims the archive, unless the log must stay read-only.
+	// A trim of a read-only partition begins by giving up the missing segments and trimming the archive, unless the log
+	// must stay read-only. So a later error leaves the outcome unknown.
 	gaveUpHoles := mode != Preview && state == protocol.PartitionReadOnly && !errors.Is(err, storage.ErrReadOnly)
 	if gaveUpHoles {
 		err = rpc.UnknownOutcome(err)
@@ -98,11 +99,12 @@ func (r *Service) Trim(to protocol.Position, end binding.End, mode TrimMode) (it
 	return it, nil
 }
 
-// countBudget is how many bytes of a compacted log are read to count the messages that it would lose. It is no time, so
-// that a preview and its trim stop at the same place.
+// countBudget is how many bytes of a compacted log are read to count the messages that it would lose. The limit is in
+// bytes rather than time, so that a preview and its trim stop at the same place.
 const countBudget = 8 << 20
 
-// countBudget is 0 for clients that trim all the time.
+// countBudget returns how many bytes a trim in this mode may read to count. Hide reads none, because its clients trim
+// all the time.
 func (m TrimMode) countBudget() int64 {
 	if m == Hide {
 		return 0

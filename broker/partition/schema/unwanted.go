@@ -95,8 +95,8 @@ func (c *Checker) refuseUnwanted(v *Violations) error {
 // maxDescribedHeaders bounds the headers that a refusal names.
 const maxDescribedHeaders = 3
 
-// describeUnwanted words what the filters have read in the first of some records, and returns the leading ones of which
-// the same is true.
+// describeUnwanted describes the headers that the topic's filters read, with their values in the first of the records.
+// same covers that record and the following ones that have the same values.
 func (c *Checker) describeUnwanted(frames []byte, records recordRange) (same recordRange, text string) {
 	names := c.Topic.FilterHeaders()
 	names = names[:min(len(names), maxDescribedHeaders)]

@@ -70,8 +70,10 @@ func (r *redrive) addressee(ctx context.Context, m *producer.Message, letter *wi
 	return producer.Addressee{Mark: protocol.MarkOnlyName, Name: name}, nil
 }
 
-// addresseeInto picks one of the queues that want a message in the topic of Options.Into. A topic without queues
-// takes every message, for its readers and its future queues.
+// addresseeInto is addressee for a redrive into the topic Options.Into. The copy m normally goes to all queues of that
+// topic, but it also names one whose filter accepts it (MarkAllAndName). The broker refuses the copy if that queue is
+// gone or no longer accepts it, so the letter is not removed unless some queue gets the job. Any accepting queue serves
+// for that check. A topic without queues takes every message, for its readers and its future queues.
 func (r *redrive) addresseeInto(m *producer.Message, letter *wire.Record) (producer.Addressee, error) {
 	queues, err := r.queuesOfInto()
 	if err != nil || len(queues) == 0 {

@@ -354,18 +354,20 @@ func (x *exchange) purgeExpiredLetters(topic string) error {
 	return serviceUnavailable.errorf("The queue may not be purged completely: %v", err)
 }
 
-// purgeWithDelayed removes all messages of a queue, including the delayed ones. A purge covers only the messages that
-// existed before it reached the broker, so the first one misses a delayed message that comes due in between. A second
-// purge removes those. If only that one fails, the error tells the client that the purge is incomplete.
+// purgeWithDelayed removes all messages of a queue, including the delayed ones. The client library first notes where
+// the topic ends, and then asks the broker to purge up to there. A delayed message that comes due between those two
+// steps is no longer delayed and lies beyond that end, so the first purge misses it and a second is needed. If only the
+// second fails, the error tells the client that the purge is incomplete.
 func (x *exchange) purgeWithDelayed(q lease.Queue) error {
 	if err := lease.Purge(x.context(), x.session, q, protocol.PurgeDelayed); err != nil {
 		return err
 	}
+	// If the gateway was suspended after the first purge, the second could remove messages sent long after the request.
 	err := x.checkResumed()
 	if err == nil {
 		err = lease.Purge(x.context(), x.session, q, 0)
 	}
-	if err != nil { // its code would say that the request had no effect
+	if err != nil { // err's own code would tell the client that nothing was purged
 		return serviceUnavailable.errorf("The queue may not be purged completely: %v", err)
 	}
 	return nil

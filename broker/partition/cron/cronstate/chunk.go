@@ -13,11 +13,11 @@ import (
 const (
 	// storedEntryBytes is about the size of a stored entry without its texts. A pending occurrence at most doubles an entry.
 	storedEntryBytes = 100
-	// staleFactor is how many times the size of the table its chunks may have before all of it is written anew.
+	// Once the chunks are staleFactor times as large as the table, the whole table is written anew.
 	staleFactor = 3
 )
 
-// saved is what the chunks have of a table. The zero value is no chunks.
+// saved records which part of a table is stored in chunks. The zero value means that there are no chunks.
 type saved struct {
 	bytes     int64    // of the chunks
 	upTo      string   // the chunks have the names up to this one

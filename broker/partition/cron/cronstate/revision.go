@@ -44,7 +44,8 @@ func (t *Table) Tombstone(name string, revision uint64) (*cronwire.Record, error
 	return &cronwire.Record{Paused: true, Spec: cronwire.WithRevision(cronwire.Spec{Name: name}, revision)}, nil
 }
 
-// errRemoved has the revision in Actual, so that a client can tell whether its declaration would be ignored.
+// errRemoved returns the error for a schedule that has a tombstone. The revision of the removal is in Actual, so that a
+// client can tell whether its declaration would be ignored.
 func (t *Table) errRemoved(e *entry) error {
 	return &protocol.Error{Code: protocol.UnknownCron, Detail: fmt.Sprintf("the recurring schedule %q was removed by revision %d", e.Spec.Name, e.revision),
 		Hint: fmt.Sprintf("to let a lower revision create it again, run: millrace cron rm %s %s", t.topic, e.Spec.Name),

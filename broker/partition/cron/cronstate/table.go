@@ -64,7 +64,7 @@ type entry struct {
 
 	owner   string // from Spec; empty = none
 	refusal error  // why owners refused the occurrence that is due
-	retry   int64  // when they, or the schema, are asked again
+	retry   int64  // when a refused occurrence is tried again
 
 	verdict verdict
 

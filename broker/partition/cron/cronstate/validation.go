@@ -30,7 +30,8 @@ func (t *Table) awaitsValidation(e *entry) bool {
 	return t.schema != 0 && e.Spec.HasValue && e.verdict.schema != t.schema
 }
 
-// violation returns why the present schema refuses the value of a schedule, or nil if that is not known to be so.
+// violation returns why the present schema refuses the value of a schedule. It returns nil if the value is valid, or
+// has not been validated against that schema yet.
 func (t *Table) violation(e *entry) error {
 	if e.verdict.schema != t.schema {
 		return nil

@@ -122,8 +122,8 @@ func (b *Book) changed(index uint64) {
 
 // insert puts a pending ticket into the timing wheel, and returns its slot. Retention may have copied (carried) the
 // ticket's record to a later log index, and that distance must be stored too. A Book orders equal due times by ticket
-// and not by insertion, so the distance takes the 48 bits of the entry's insertion number. They count more frames than
-// a log receives in MaxDelay.
+// and not by insertion, so the distance takes the 48 bits of the entry's insertion number. That is enough, because a
+// log receives fewer than 2^48 frames within MaxDelay.
 func (b *Book) insert(t *Ticket) uint32 {
 	b.lastSearch.noteAdded(t)
 	b.wheel.byValue = true
@@ -331,8 +331,8 @@ func (b *Book) List(after uint64, before int64, most int, dst []Ticket) []Ticket
 	return dst
 }
 
-// Newest returns the argument after with which List lists only the newest tickets: no more than most, and no more than
-// fit in bytes.
+// Newest returns the value to pass to List as after, so that it lists only the newest tickets. Those are at most most
+// tickets, whose records take no more than bytes.
 func (b *Book) Newest(most int, bytes int64) (after uint64) {
 	for i := len(b.rows) - 1; i >= b.head; i-- {
 		if r := &b.rows[i]; r.slot != slotGone {

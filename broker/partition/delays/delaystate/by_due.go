@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// lookaheadShare is the part of the tickets that a search keeps for later pages. A listing of all tickets therefore
-	// needs about this many searches, and what is kept adds 1 % to their memory.
+	// A search keeps 1/lookaheadShare of the tickets for later pages. A listing of all tickets therefore needs about this
+	// many searches, and what is kept adds 1 % to their memory.
 	lookaheadShare = 64
 
 	// maxOutdated bounds the tickets that ByDue skips because they have left or moved since the search.

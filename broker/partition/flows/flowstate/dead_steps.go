@@ -74,7 +74,7 @@ func (s *deadStep) countFailure(change int) {
 // interchangeable. They are forgotten together, or the copy of a forgotten one would pass for a duplicate.
 type equalSteps struct {
 	steps []*deadStep
-	done  int // so many of the first have been redriven or cancelled
+	done  int // how many of the first steps have been redriven or cancelled
 }
 
 // deadSteps is the dead steps of a queue. The zero value is empty.

@@ -110,8 +110,8 @@ func (c *Cursor) StepOrigin(record *protocol.Record) (flow.Origin, bool) {
 }
 
 // Origin returns where and when the flow of the record that was read last began. A step has that in a header. Any other
-// job is the first of its own flow, in the partition here. For a redriven or delayed job, the frame's time is later
-// than the real publish, which Precision says. It reads nothing more.
+// job is the first of its own flow, which began in here, the partition that is being read. For a redriven or delayed
+// job, the frame's time is later than the real publish, which Precision says. It reads nothing more.
 func (c *Cursor) Origin(here txn.Target, record *protocol.Record) flow.Origin {
 	if o, isStep := c.StepOrigin(record); isStep {
 		return o

@@ -193,7 +193,7 @@ func (l *Log) Thinned() uint64 {
 // StreamStart is the offset at which the partition starts for readers and groups. Only queues begin before it.
 func (l *Log) StreamStart() uint64 { return max(l.Start(), l.Thinned()) }
 
-// Visible is the end of what can be read. Readers of committed messages stop at Stable.
+// Visible is the end of what can be read. Readers of committed messages stop at txnindex.Tracker.Stable.
 func (l *Log) Visible() storage.End {
 	if l.Storage == nil {
 		return storage.End{}
@@ -241,8 +241,8 @@ type lastMessage struct {
 	at  int64
 }
 
-// NoteLastMessage has Info report the time of the last message, however many control records follow it. If the log has
-// gained a message, it calls appendedAt, which may read the disk. Info must not do that itself.
+// NoteLastMessage records the time of the last message for Info, which would otherwise report that of a later control
+// record. If the log has gained a message, it calls appendedAt, which may read the disk. Info must not do that itself.
 func (l *Log) NoteLastMessage(appendedAt func(log *storage.Log, offset uint64) int64) {
 	noted, last := l.last.Load(), lastMessage{end: l.Storage.Visible().Offset}
 	if noted != nil && noted.end == last.end {

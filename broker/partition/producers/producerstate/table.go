@@ -35,10 +35,10 @@ const (
 //	log:       [P 0–9] [Q 0–4] [P 10–19] [P 20–29]
 //	P: next 30, ranges   0–9 at offset 0   10–29 at offset 15
 //
-// A batch within a range is a duplicate, and the range gives its offset. A producer's batches that are consecutive
-// in both sequence and offset form one range. A lone producer is therefore remembered far back, and others for at
-// least protocol.RememberedBatches runs, because a run is one range. So are scheduled batches of one record each, by
-// their tickets.
+// A batch within a range is a duplicate, and the range gives its offset. A producer's batches that are consecutive in
+// both sequence and offset form one range. A lone producer is therefore remembered far back, and others for at least
+// protocol.RememberedBatches runs, because a run is one range. Delayed batches of one record each also form one range
+// if their tickets are consecutive.
 //
 // The table changes only by the batches and PRODUCER records of the log, in log order, so replay gives the same
 // table. A duplicate changes nothing. One append is in progress at a time:
@@ -96,8 +96,8 @@ func (t *Table) Len() int { return t.known }
 //
 // A forgotten producer starts above the epochs of all forgotten ones, so its epoch is unique.
 //
-// Errors: protocol.Fenced if a later claim or, without a claim, any caller has started an epoch after the given one;
-// protocol.Quota if no epoch is left.
+// Errors: protocol.Fenced if a later claim has started an epoch, or if the caller has no claim and its epoch is not the
+// newest; protocol.Quota if no epoch is left.
 func (t *Table) Begin(m protocol.ProducerInit) (epoch uint16, record bool, err error) {
 	newest, claim := t.spent, uint64(0)
 	if p := t.find(m.ProducerID); p != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// batchIDs holds the message IDs of a SCHEDULE record. protocol.CancelOne writes a batch again without one message, so
-// that cancellation shows only as the difference between two records.
+// batchIDs holds the message IDs of a SCHEDULE record. delays.Service.CancelOne writes a batch again without one
+// message, so that cancellation shows only as the difference between two records.
 type batchIDs struct {
 	ticket uint64
 	index  uint64 // of the record

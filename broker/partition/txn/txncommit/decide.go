@@ -19,7 +19,7 @@ import (
 const (
 	// maxPendingBytes bounds the pending outputs of all partitions.
 	maxPendingBytes = 256 << 20
-	// ArrivalWait is how long a decided transaction is not answered while its outputs are on their way.
+	// ArrivalWait is how long the answer to a decided transaction waits for its outputs to arrive.
 	ArrivalWait = 2 * time.Second
 	// deletionHold is how long a partition refuses transactions after Hold.
 	deletionHold = 15 * time.Second

@@ -32,8 +32,8 @@ type Locked interface {
 	Now() int64         // ns since 1970, when the lock was taken
 	MarkDirty()         // the state differs from the last checkpoint
 	BatchMemory() int64 // bytes of the open batches of jobs
-	// AppendAcking makes the acks of in the input of r, if their consumer holds all of those messages. It then calls
-	// Service.AppendDecision, and applies them.
+	// AppendAcking stores the acks from in as the input of r, if their consumer holds all of the acked messages. It then
+	// calls Service.AppendDecision, and applies the acks.
 	AppendAcking(in *txn.Input, r *txn.Record) (AckedQueue, error)
 	// NoteRefusedAcks records that a request with acks has failed, if it has, and returns the error for its client.
 	NoteRefusedAcks(m *txn.Request, err error) error

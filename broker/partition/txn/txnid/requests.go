@@ -252,7 +252,7 @@ func (c *Coordinator) decide(ctx context.Context, id string, planned plan) (deci
 	return c.decideLocked(ctx, id, func(st Locked, t *txnidstate.Table) (*txnidstate.Change, error) { return planned(t, inputOf(st)) })
 }
 
-// inputOf returns the time and the random number that a decision may need. Package txncoord is a deterministic state
+// inputOf returns the time and the random number that a decision may need. Package txnidstate is a deterministic state
 // machine, and gets neither by itself.
 func inputOf(st Locked) txnidstate.Input {
 	return txnidstate.Input{Now: st.Now(), Random: rand.Uint64()}

@@ -8,7 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol/txn"
 )
 
-// noEpoch is held by no producer. As the previous epoch, it names a producer ID whose commits TXN_INIT waits for.
+// noEpoch is an epoch that no producer has. Stored as the previous epoch, it marks a producer ID whose commits TXN_INIT
+// waits for.
 const noEpoch = txn.MaxEpoch + 1
 
 // Input is what a plan needs besides its request.
@@ -246,8 +247,8 @@ func (t *Table) Targets(id string, p txn.Producer) []txn.Target {
 	return nil
 }
 
-// AbortReplaced plans the abort of a producer's open transaction that has lost a partition to another topic with the same
-// name. It returns nil if the transaction has ended meanwhile.
+// AbortReplaced plans the abort of a producer's open transaction after the topic of one of its partitions (lost) was
+// replaced by another with the same name. It returns nil if the transaction has ended meanwhile.
 func (t *Table) AbortReplaced(id string, p txn.Producer, lost txn.Target, in Input) *Change {
 	h := t.byID[id]
 	if h == nil || h.checkHolder(p) != nil || !h.has[lost] {

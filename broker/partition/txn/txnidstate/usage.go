@@ -24,7 +24,8 @@ type usage struct {
 	idle       list.List // of *holder, in the order of Table.idle
 }
 
-// headroom is the room that a user who holds so much must leave to others. Without authentication there are no others.
+// headroom returns how much of a shared limit a user must leave to others, given the amount that the user already
+// holds. Without authentication there are no others.
 func headroom(user string, held int) int {
 	if user == "" {
 		return 0

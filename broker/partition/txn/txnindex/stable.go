@@ -15,8 +15,8 @@ import (
 
 // This file hides open and aborted transactions from readers. A partition without them pays one atomic load.
 
-// followerQuiet is how long after a marker the leader serves all subscriptions itself. Each transaction would end those
-// of followers.
+// followerQuiet is how long after a marker the leader serves all subscriptions itself. Subscriptions that followers
+// serve would otherwise be ended by each transaction.
 const followerQuiet = time.Minute
 
 // NoRange lies after all offsets.

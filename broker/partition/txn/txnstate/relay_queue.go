@@ -31,7 +31,7 @@ const (
 	outputOverhead = 4 << 10
 	// sessionMemory is how long a session is remembered at least.
 	sessionMemory = 2 * txn.MaxRetry
-	// keptSessions are remembered for ever.
+	// keptSessions is the number of sessions up to which none is forgotten, however old.
 	keptSessions = 256
 )
 

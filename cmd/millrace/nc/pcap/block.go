@@ -123,17 +123,18 @@ func (p *Reader) addNetwork(body []byte) error {
 			break
 		}
 		if code == optionTime && size == 1 {
-			// The unit is a negative power of 10, or of 2 if the high bit is set.
-			switch unit := o[0]; {
-			case unit < 20:
+			// The option gives an exponent: a second has 10^exponent timestamp units. If the high bit is set, the other bits are
+			// the exponent, and the base is 2.
+			switch exponent := o[0]; {
+			case exponent < 20:
 				n.unit = 1
-				for range unit {
+				for range exponent {
 					n.unit *= 10
 				}
-			case unit >= 0x80 && unit < 0x80+64:
-				n.unit = 1 << (unit - 0x80)
+			case exponent >= 0x80 && exponent < 0x80+64:
+				n.unit = 1 << (exponent - 0x80)
 			default:
-				return fmt.Errorf("%w: time unit %#02x", ErrFormat, unit)
+				return fmt.Errorf("%w: time unit %#02x", ErrFormat, exponent)
 			}
 		}
 		o = o[min((size+3)&^3, len(o)):]
