@@ -4,6 +4,9 @@
 //
 // The token holds the number of literals in its high nibble, and the match length minus 4 in its low one. A nibble of
 // 15 is continued by bytes that are added to it, up to the first below 255. The last sequence ends after its literals.
+//
+// The inner loops exist twice, with the same results. Those in Go are the reference. Those in assembly replace them on
+// amd64, unless the build has the tag purego.
 package lz4
 
 import (
@@ -38,15 +41,19 @@ func Decode(src, dst []byte) (int, error) {
 // are valid does not depend on the room.
 //
 // Errors: ErrMalformed; ErrNoRoom, also for some malformed blocks.
-func DecodeUpTo(src, dst []byte) (int, error) {
+func DecodeUpTo(src, dst []byte) (int, error) { return decodeWith(fastestDecode, src, dst) }
+
+// decodeWith is DecodeUpTo with decodeShort or its equivalent. The fast path only takes valid sequences, so every
+// verdict is reached here.
+func decodeWith(fastPath func(src, dst []byte, s, d int) (int, int), src, dst []byte) (int, error) {
 	s, d := 0, 0
 	// s and d are the positions in src and dst. least is the smallest output size that the matches so far allow. Those of
-	// decodeShort need no check, because they are far enough from the end.
+	// the fast path need no check, because they are far enough from the end.
 	least := 0
 	for {
 		// Let the fast path decode what it can, and then decode one sequence with all checks: its literals, and then its
 		// match.
-		s, d = decodeShort(src, dst, s, d)
+		s, d = fastPath(src, dst, s, d)
 		if s >= len(src) {
 			return 0, ErrMalformed
 		}

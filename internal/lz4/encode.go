@@ -10,7 +10,10 @@ import (
 // ErrNoRoom reports that a block does not fit its buffer.
 var ErrNoRoom = errors.New("no room for the LZ4 block")
 
-const tableBits = 13
+const (
+	tableBits  = 13
+	hashFactor = 0x9E3779B185EBCA87
+)
 
 // table holds the low 16 bits of the last position of each hash, which is enough to compute a distance.
 type table [1 << tableBits]uint16
@@ -18,16 +21,19 @@ type table [1 << tableBits]uint16
 var tables = sync.Pool{New: func() any { return new(table) }}
 
 // hash covers six bytes. Shorter matches save little, and each one costs every reader a sequence.
-func hash(word uint64) uint64 { return word << 16 * 0x9E3779B185EBCA87 >> (64 - tableBits) }
+func hash(word uint64) uint64 { return word << 16 * hashFactor >> (64 - tableBits) }
 
 func load(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at : at+8 : at+8]) }
 
 // Encode writes src to dst as one block, and returns its size. Equal input gives equal output.
-func Encode(src, dst []byte) (int, error) {
+func Encode(src, dst []byte) (int, error) { return encodeWith(fastestEncode, src, dst) }
+
+// encodeWith is Encode with table.encodeMatches or its equivalent.
+func encodeWith(encodeMatches func(t *table, src, dst []byte) (done, d int), src, dst []byte) (int, error) {
 	t := tables.Get().(*table)
 	defer tables.Put(t)
 	clear(t[:])
-	done, d := t.encodeMatches(src, dst)
+	done, d := encodeMatches(t, src, dst)
 	literals := len(src) - done
 	if d+literals+literals/255+2 > len(dst) {
 		return 0, ErrNoRoom

@@ -1,14 +1,18 @@
+//go:build unix
+
 package lz4_test
 
 import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/lz4"
+	"github.com/millrace-mq/millrace/test/testenv/guardpage"
 )
 
 // sample returns n bytes of literals and repeats whose lengths and distances vary over all magnitudes.
@@ -71,23 +75,32 @@ func decodeBytewise(src []byte, size int) (out []byte, ok bool) {
 	}
 }
 
+// requireSameAsGo runs a function of this build between guard pages, and compares it with its reference in Go.
+func requireSameAsGo(t *testing.T, f, inGo guardpage.Func, src []byte, room int) ([]byte, error) {
+	want, wantErr := guardpage.Call(t, inGo, src, room)
+	got, err := guardpage.Call(t, f, src, room)
+	require.Equal(t, wantErr, err)
+	require.True(t, bytes.Equal(want, got), "the output differs from that of the Go code")
+	return got, err
+}
+
 func requireDecodersAgree(t *testing.T, block []byte, size int) {
 	want, valid := decodeBytewise(block, size)
-	got := bytes.Repeat([]byte{0xEE}, size+1)
-	_, err := lz4.Decode(block, got[:size])
+	got, err := requireSameAsGo(t, lz4.DecodeUpTo, lz4.DecodeUpToInGo, block, size)
+	require.Equal(t, valid, err == nil && len(got) == size)
+	require.True(t, !valid || bytes.Equal(want, got))
+
+	_, err = lz4.Decode(block, make([]byte, size))
 	require.Equal(t, valid, err == nil)
-	require.True(t, !valid || bytes.Equal(want, got[:size]))
-	require.EqualValues(t, 0xEE, got[size], "written beyond dst")
 }
 
 func requireRoundTrip(t *testing.T, b []byte, room int) {
-	block, got := make([]byte, room), make([]byte, len(b))
-	n, err := lz4.Encode(b, block)
+	block, err := requireSameAsGo(t, lz4.Encode, lz4.EncodeInGo, b, room)
 	if err != nil {
-		block = encoded(t, b)
-		n = len(block)
+		block, err = requireSameAsGo(t, lz4.Encode, lz4.EncodeInGo, b, len(b)+len(b)/100+32)
+		require.NoError(t, err)
 	}
-	_, err = lz4.Decode(block[:n], got)
+	got, err := guardpage.Call(t, lz4.Decode, block, len(b))
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(b, got))
 }
@@ -101,6 +114,73 @@ func TestRoundTrip(t *testing.T) {
 	}
 	require.Less(t, len(encoded(t, make([]byte, 1<<20))), 1<<20/250)
 	require.Less(t, len(encoded(t, events())), len(events())/4)
+}
+
+func TestEveryEndOfInputAndRoom(t *testing.T) {
+	r := rand.New(rand.NewPCG(4, 4))
+	for _, b := range [][]byte{events()[:700], sample(r, 700), sample(r, 700), make([]byte, 700)} {
+		for n := range len(b) {
+			requireRoundTrip(t, b[:n], len(b))
+			requireRoundTrip(t, b, n)
+		}
+	}
+}
+
+// The assembly returns to Go after every 64 KiB, or after the sequence that crosses that mark.
+func TestLargeBlocks(t *testing.T) {
+	r := rand.New(rand.NewPCG(5, 5))
+	noise := make([]byte, 200<<10)
+	for i := range noise {
+		noise[i] = byte(r.Uint32())
+	}
+	b := slices.Concat(events(), noise, make([]byte, 200<<10), sample(r, 4<<20), noise)
+	requireRoundTrip(t, b, len(b))
+	requireRoundTrip(t, b, len(encoded(t, b))/2)
+}
+
+// appendSequence appends literals and a match. A length of 0 means no match, as at the end of a block.
+func appendSequence(block, literals []byte, distance, length int) []byte {
+	appendLength := func(n int) {
+		for n -= 15; n >= 0; n -= 255 {
+			block = append(block, byte(min(n, 255)))
+		}
+	}
+	block = append(block, byte(min(len(literals), 15)<<4|min(max(length-4, 0), 15)))
+	appendLength(len(literals))
+	block = append(block, literals...)
+	if length > 0 {
+		block = append(block, byte(distance), byte(distance>>8))
+		appendLength(length - 4)
+	}
+	return block
+}
+
+// These blocks have what Encode never writes: lengths on both sides of every threshold of the fast paths, at every
+// distance from both ends, with matches that start at the first byte, before it, or at themselves.
+func TestSequencesNearTheEnds(t *testing.T) {
+	r := rand.New(rand.NewPCG(6, 6))
+	text := events()
+	length := func() int {
+		thresholds := []int{0, 0, 15, 19, 32, 48, 64, 96, 270, 274, 529}
+		return max(0, thresholds[r.IntN(len(thresholds))]+r.IntN(5)-2)
+	}
+	for range 20000 {
+		var block []byte
+		size := 0
+		for range 1 + r.IntN(4) {
+			literals, matched := text[r.IntN(1000):][:length()], max(4, length())
+			size += len(literals)
+			distances := []int{r.IntN(34), 1 + r.IntN(size+1), size, size + r.IntN(2)}
+			block = appendSequence(block, literals, distances[r.IntN(len(distances))], matched)
+			size += matched
+		}
+		last := text[:r.IntN(100)]
+		block, size = appendSequence(block, last, 0, 0), size+len(last)
+
+		requireDecodersAgree(t, block, size)
+		requireDecodersAgree(t, block, max(0, size+100-r.IntN(300)))
+		requireDecodersAgree(t, block[:r.IntN(len(block))], size+100)
+	}
 }
 
 func TestDamagedBlocks(t *testing.T) {
@@ -126,8 +206,14 @@ func FuzzDecode(f *testing.F) {
 	f.Add(encoded(f, sample(rand.New(rand.NewPCG(3, 3)), 3000)), uint16(3000))
 	f.Fuzz(func(t *testing.T, block []byte, size uint16) {
 		requireDecodersAgree(t, block, int(size))
-		requireRoundTrip(t, block, int(size))
 	})
+}
+
+func FuzzEncode(f *testing.F) {
+	f.Add(make([]byte, 600), uint16(40))
+	f.Add(events()[:3000], uint16(500))
+	f.Add(sample(rand.New(rand.NewPCG(3, 3)), 3000), uint16(3000))
+	f.Fuzz(func(t *testing.T, b []byte, room uint16) { requireRoundTrip(t, b, int(room)) })
 }
 
 // events returns a batch of the default size with JSON records.
