@@ -13,7 +13,7 @@ type Batch struct {
 
 	buf   []byte
 	count uint32
-	lead  int // bytes of buf before the frame: SealUnnumbered moved its start
+	lead  int // bytes of buf before the frame: Unnumber moved its start
 }
 
 // Reset empties the batch and keeps its memory and prelude.
@@ -95,18 +95,25 @@ func (b *Batch) addChecked(key, value []byte, headers Headers) error {
 //
 // Ownership: the frame is the batch's memory, valid until Reset or Add.
 func (b *Batch) Seal() Frame {
+	f := b.Unsealed()
+	f.Seal()
+	return f
+}
+
+// Unsealed is Seal without the checksum, for a frame that is about to be compressed. Frame.Seal adds the checksum.
+func (b *Batch) Unsealed() Frame {
 	if b.count == 0 {
 		panic("protocol: Seal of an empty batch")
 	}
 	if len(b.buf)+TailSize > cap(b.buf) { // room for the tail is kept, so the next Seal finds it
 		b.buf = append(make([]byte, 0, len(b.buf)+TailSize), b.buf...)
 	}
-	return finish(b.buf[b.lead:], 0, b.count)
+	return enclose(b.buf[b.lead:], 0, b.count)
 }
 
 // Number sets the producer ID, the epoch and the first sequence number, with which the broker detects a duplicate
 // batch. The prelude must have FlagProducer. If the batch already has records, its encoded prelude is rewritten in
-// place. Call Number before Seal. It may be called again, unless SealUnnumbered was called.
+// place. Call Number before Seal. It may be called again, unless Unnumber was called.
 func (b *Batch) Number(id uint64, epoch uint16, first uint32) {
 	p := &b.Prelude
 	p.ProducerID, p.ProducerEpoch, p.FirstSequence = id, epoch, first
@@ -115,28 +122,38 @@ func (b *Batch) Number(id uint64, epoch uint16, first uint32) {
 	}
 }
 
-// SealUnnumbered is Seal for a batch that was built with room for the producer fields (FlagProducer), but is to be sent
-// without them. It removes those fields by moving the short header forward over them, so that the records need not be
-// copied.
+// SealUnnumbered is Unnumber followed by Seal.
 func (b *Batch) SealUnnumbered() Frame {
+	b.Unnumber()
+	return b.Seal()
+}
+
+// Unnumber is for a batch that was built with room for the producer fields (FlagProducer), but is to be sent without
+// them. It removes those fields by moving the short header forward over them, so that the records need not be copied.
+func (b *Batch) Unnumber() {
 	if b.Prelude.Flags&FlagProducer != 0 && b.lead == 0 && b.count > 0 {
 		b.lead = preludeSize(FlagProducer) - PreludeSize
 		copy(b.buf[b.lead:], b.buf[:HeaderSize+PreludeSize]) // the start moves up to what follows the fields
 		b.buf[b.lead+HeaderSize+1] &^= FlagProducer
 	}
-	return b.Seal()
 }
 
-// finish completes a DATA frame. buf holds room for the header, a frame key of keySize bytes and the payload. finish
-// appends an empty tail, writes the header with the sizes and the record count, and stores the checksum.
+// finish completes a DATA frame with enclose, and stores the checksum.
 func finish(buf []byte, keySize int, count uint32) Frame {
+	f := enclose(buf, keySize, count)
+	f.Seal()
+	return f
+}
+
+// enclose makes a DATA frame of buf, which holds room for the header, a frame key of keySize bytes and the payload. It
+// appends an empty tail, and writes the header with the sizes and the record count.
+func enclose(buf []byte, keySize int, count uint32) Frame {
 	var tail [TailSize]byte
 	f := Frame(append(buf, tail[:]...))
 	h := f.Header()
 	h.reset(MagicData)
 	h.SetSizes(uint32(keySize), uint32(len(f)-HeaderSize-keySize))
 	h.SetRecordCount(count)
-	f.Seal()
 	return f
 }
 

@@ -45,6 +45,7 @@ type batch struct {
 	entrySlot       wire.Slot[entry]
 	batchFn         Callback // the callback of AsyncBatch, called once for all records
 	onlyObserved    bool     // of batchFn; see entry.onlyObserved
+	lacksChecksum   bool     // sealed has none yet; see encode
 	hasCallback     bool     // batchFn or an entry has a callback
 	oneWaiter       bool     // from SendBatch: the only entry stands for all records
 	userBuilt       bool     // the application filled the batch, so it is stored or refused whole
@@ -109,16 +110,25 @@ func (b *batch) size() int {
 	return b.frame.Size()
 }
 
-// seal encodes the frame for the wire, unless that is done. A frame reserves room for a sequence number, which is left
-// out if the batch has neither a number nor IDs.
-func (b *batch) seal() {
-	switch {
-	case b.sealed != nil:
-	case b.numbered, b.attr.ids:
-		b.sealed = b.frame.Seal()
-	default:
-		b.sealed = b.frame.SealUnnumbered()
+// encode sets sealed, unless that is done, but leaves out the checksum, which a compressed frame does not need. A frame
+// reserves room for a sequence number, which is left out if the batch has neither a number nor IDs.
+func (b *batch) encode() {
+	if b.sealed != nil {
+		return
 	}
+	if !b.numbered && !b.attr.ids {
+		b.frame.Unnumber()
+	}
+	b.sealed, b.lacksChecksum = b.frame.Unsealed(), true
+}
+
+// checksummed returns the encoded frame, for sending it uncompressed.
+func (b *batch) checksummed() protocol.Frame {
+	if b.lacksChecksum {
+		b.sealed.Seal()
+		b.lacksChecksum = false
+	}
+	return b.sealed
 }
 
 // remove rebuilds the frame without the records [from, to), and returns those records and their reserved bytes. The

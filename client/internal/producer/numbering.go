@@ -131,9 +131,12 @@ func (l *pipeline) enqueue(b *batch) {
 }
 
 // preseal encodes a frame while it is still in the CPU cache of the goroutine that filled it, with its predicted
-// sequence number. It returns nil if there is no prediction. If the prediction is wrong, the frame is sealed again
-// when it is sent.
+// sequence number. It returns nil if there is no prediction, or if the frame is to be compressed and so needs no
+// checksum. If the prediction is wrong, the frame is sealed again when it is sent.
 func (l *pipeline) preseal(f *protocol.Batch) protocol.Frame {
+	if l.topic.compress.Load() != 0 {
+		return nil
+	}
 	if !l.p.cfg.Numbered() {
 		return f.SealUnnumbered()
 	}

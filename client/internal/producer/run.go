@@ -27,12 +27,12 @@ type produceRun struct {
 func (r *produceRun) seal() {
 	r.Size = 0
 	for _, b := range r.batches {
-		b.seal()
+		b.encode()
 		// The broker accepts a larger message in a small LZ4 frame, as Kafka does. It refuses an uncompressed one.
 		if r.codecs != 0 && !b.hasOversized(r.maxMessage) {
-			r.Add(r.compress(b.sealed))
+			r.Add(r.compress(b))
 		} else {
-			r.Add(b.sealed)
+			r.Add(b.checksummed())
 		}
 	}
 }
@@ -51,18 +51,18 @@ func (r *produceRun) reset() {
 // compressedBuffers hold the compressed frames of runs in flight. They are shared, so an idle partition has none.
 var compressedBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// compress returns the compressed form of a sealed frame, or the frame itself if it does not shrink. The batch keeps
+// compress returns the compressed form of an encoded batch, or its own frame if that does not shrink. The batch keeps
 // its uncompressed frame, because it may be renumbered and sent again.
 //
 // Ownership: the result is valid until the run is reset.
-func (r *produceRun) compress(f protocol.Frame) protocol.Frame {
+func (r *produceRun) compress(b *batch) protocol.Frame {
 	if r.compressed == nil {
 		r.compressed = compressedBuffers.Get().(*[]byte)
 	}
 	start := len(*r.compressed)
 	var ok bool
-	if *r.compressed, ok = protocol.AppendAsOpened(*r.compressed, f, r.codecs); !ok {
-		return f
+	if *r.compressed, ok = protocol.AppendAsOpened(*r.compressed, b.sealed, r.codecs); !ok {
+		return b.checksummed()
 	}
 	return (*r.compressed)[start:]
 }
