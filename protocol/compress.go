@@ -138,6 +138,15 @@ func AppendDecompressed(dst []byte, f Frame) ([]byte, error) {
 
 // AppendDecompressedWith is AppendDecompressed with the caller's decoder for the block of an LZ4 frame.
 func AppendDecompressedWith(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
+	out, err := AppendDecompressedUnsealed(dst, f, decompress)
+	if err == nil && f.Compressed() {
+		Frame(out[len(dst):]).Seal()
+	}
+	return out, err
+}
+
+// AppendDecompressedUnsealed is AppendDecompressedWith without a valid checksum, for a caller that only reads the records.
+func AppendDecompressedUnsealed(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
 	if !f.Compressed() {
 		return append(dst, f...), nil
 	}
@@ -148,7 +157,7 @@ func AppendDecompressedWith(dst []byte, f Frame, decompress BlockFunc) ([]byte, 
 	if err != nil {
 		return dst, err
 	}
-	return finishAs(out, len(dst), f), nil
+	return encloseAs(out, len(dst), f), nil
 }
 
 // decompressed is the layout of the records inside a compressed layout.
@@ -163,8 +172,15 @@ func (l Layout) decompressed() Layout {
 // new frame gets the record count of f and its place in the log (offset, time, index and term), so that it can stand in
 // for f.
 func finishAs(buf []byte, start int, f Frame) []byte {
+	buf = encloseAs(buf, start, f)
+	Frame(buf[start:]).Seal()
+	return buf
+}
+
+// encloseAs is finishAs without a valid checksum.
+func encloseAs(buf []byte, start int, f Frame) []byte {
 	buf = slices.Grow(buf, TailSize)
-	made := finish(buf[start:], 0, f.Header().RecordCount())
+	made := enclose(buf[start:], 0, f.Header().RecordCount())
 	restamp(made, f)
 	return buf[:start+len(made)]
 }

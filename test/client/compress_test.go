@@ -190,6 +190,7 @@ func TestCompressedTopicIsReadEveryWay(t *testing.T) {
 			client.Until(protocol.End)) {
 			require.NoError(t, err)
 			require.Zero(t, f.Prelude().Codec)
+			require.Equal(t, f.Sum(), f.Check())
 		}
 		var published []uint64
 		for e, err := range j.c.Trace(t.Context(), "t", protocol.Trace{Kind: protocol.TraceKey, Value: "k7", From: protocol.Start, To: protocol.End}) {

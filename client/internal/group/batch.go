@@ -168,7 +168,7 @@ func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 		return f
 	}
 	if b.plain == nil || b.plain.Header().Offset() != f.Header().Offset() {
-		plain, err := protocol.AppendDecompressed(nil, f)
+		plain, err := protocol.AppendDecompressedUnsealed(nil, f, nil)
 		if err != nil {
 			return f // the iterator reports the error
 		}

@@ -17,6 +17,8 @@ type decompressor struct {
 	taken  int
 	buffer []byte // holds the frames
 	poison invariants.Poison
+
+	seals bool // the frames get checksums, which only an application that reads whole frames can see
 }
 
 // decompressed is one frame of a decompressor.
@@ -64,7 +66,10 @@ func (d *decompressor) fill(f protocol.Frame, following []byte) {
 		end += n
 	}
 	wire.InParallel(d.frames, size, func(f *decompressed) {
-		f.plain, f.err = protocol.AppendDecompressed(f.plain, f.stored)
+		f.plain, f.err = protocol.AppendDecompressedUnsealed(f.plain, f.stored, nil)
+		if d.seals && f.err == nil {
+			protocol.Frame(f.plain).Seal()
+		}
 		f.stored = nil
 	})
 }

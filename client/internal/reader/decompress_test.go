@@ -20,7 +20,7 @@ func TestDecompressorReturnsTheRequestedFrame(t *testing.T) {
 		f, _ := protocol.AppendLZ4(nil, b.Seal(), nil)
 		plain, stored = append(plain, b.Seal()), append(stored, f)
 	}
-	var d decompressor
+	d := decompressor{seals: true}
 	take := func(i int, following []byte, together int) {
 		got, err := d.take(stored[i], following)
 		require.NoError(t, err)

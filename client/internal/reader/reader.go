@@ -143,7 +143,7 @@ func yieldRecords[R any](r *reader, p *part, f protocol.Frame, out *output[R], y
 func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protocol.Frame, error] {
 	return func(yield func(protocol.Frame, error) bool) {
 		r := newReader(ctx, peer, cfg)
-		r.raw = true
+		r.raw, r.decompressor.seals = true, true
 		defer r.disconnect()
 		for {
 			p, f, err := r.next()
