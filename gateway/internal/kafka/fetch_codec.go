@@ -32,21 +32,21 @@ func fetchCodec(software string) codec {
 	case software == franzClient || software == "sarama":
 		return codecSnappy // it takes the least CPU time
 	case software == javaClient || isLibrdkafka(software):
-		return codecLZ4 // Java's Snappy needs a native library, and some Windows builds of librdkafka have none
+		return codecLZ4 // every build has it, so a topic without Snappy producers needs no Snappy in its consumers
 	}
 	return codecGzip
 }
 
 // unchangedBatch returns the Kafka batch in a frame if a consumer at the offset from can get it as it is stored, and
-// otherwise nil. with is the consumer's fetchCodec, which also shows what the client can decompress: one with LZ4 reads
-// gzip too, and one with Snappy reads all three.
+// otherwise nil. with is the consumer's fetchCodec, which also shows what the client can decompress: one with gzip may
+// have no other codec, and the others read all that the broker stores.
 func unchangedBatch(f protocol.Frame, from uint64, with codec) kafkabatch.Batch {
 	batch := kafkabatch.Batch(f.KafkaBatch())
 	// A batch that begins before from is converted, because its earlier records may have been trimmed.
 	if batch == nil || f.Header().Offset() < from {
 		return nil
 	}
-	if stored := batch.Codec(); stored == codecSnappy && with != codecSnappy || stored == codecLZ4 && with == codecGzip {
+	if stored := batch.Codec(); with == codecGzip && stored != codecNone && stored != codecGzip {
 		return nil
 	}
 	return batch

@@ -80,7 +80,8 @@ func TestFetchConvertsAStoredBatchForAClientWithoutItsCodec(t *testing.T) {
 		}
 		for software, want := range map[string][]codec{
 			"kafka-python": {codecNone, codecGzip, codecGzip, codecGzip},
-			javaClient:     {codecNone, codecGzip, codecLZ4, codecLZ4},
+			javaClient:     {codecNone, codecGzip, codecSnappy, codecLZ4},
+			"librdkafka":   {codecNone, codecGzip, codecSnappy, codecLZ4},
 			"sarama":       {codecNone, codecGzip, codecSnappy, codecLZ4},
 		} {
 			records := e.socketOf(software).fetch(fetchFrom(0)).Records
