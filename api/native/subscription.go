@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/internal/memlimit"
 	"github.com/millrace-mq/millrace/protocol"
@@ -42,6 +43,7 @@ type Delivery struct {
 	Grants    []protocol.Grant
 	Status    protocol.PoolStatus // with protocol.DeliverStatus
 	Frames    []byte              // nil if the inbox had no room for them
+	Batches   []inproc.Batch      // in place of Frames, with Inbox.Hold; valid until Free
 	Size      int                 // bytes that it took from the credit
 	Reserved  int                 // bytes that Inbox.Reserve has granted
 	Err       error
@@ -68,6 +70,11 @@ type Inbox struct {
 	// client uses the link. Deliveries that arrive after Unsubscribe are freed. With Allocate, a delivery may lack
 	// the control records behind its last message.
 	Allocate func(size int) (frames []byte, free func())
+
+	// Hold, if it is set before the first subscription, lets a node in this process deliver large Kafka batches as
+	// Delivery.Batches. Such a delivery keeps a segment open. Hold is called for it in place of Allocate, and returns
+	// nil to drop it.
+	Hold func(size int) (free func())
 
 	// Reserve, if it is set before the first subscription, is asked before the frames of a large delivery are allocated.
 	// If it fails, the delivery has that error, its grants and no frames. It must not block.
@@ -166,8 +173,7 @@ func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown 
 // inbox decides where their memory comes from. If the subscription has ended or there is no memory, the frames are
 // discarded, so that the link can go on.
 func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
-	size := int(h.RunBytes())
-	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Size: size}
+	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Size: int(h.RunBytes())}
 	d.Ends = txn.Ends{Stable: d.Watermark, Visible: d.Watermark}
 	l.mu.Lock()
 	d.Sub = l.subs[h.Subscription()]
@@ -186,26 +192,8 @@ func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.
 	if err != nil {
 		return err
 	}
-	// Get the memory for the frames. d.Frames stays nil if the subscription has ended or its inbox has no room.
-	switch {
-	case d.Sub == nil, !d.reserve():
-	case d.Sub.Inbox.Allocate != nil:
-		d.Frames, d.free = d.Sub.Inbox.Allocate(size)
-	case d.Sub.Inbox.Reuses && poolsSize(size):
-		d.pooled = takePooled(size)
-		d.Frames = (*d.pooled)[:size]
-	default:
-		d.Frames = memlimit.Allocate(size)
-	}
-	if d.Frames == nil {
-		_, err = in.Discard(size)
-	} else if _, err = io.ReadFull(in, d.Frames); err == nil && d.free != nil {
-		// Verifying the frames now finds them in the CPU's cache, and saves that time between a request and its response.
-		d.verified = d.EachFrame(func(protocol.Frame) (bool, error) { return true, nil }) == nil
-	}
-	// Only a verified delivery is trimmed. A damaged one is passed on as it is, and its receiver reports the damage.
-	if d.verified {
-		d.trim()
+	if !l.takeBatches(&d, in) {
+		err = d.readFrames(in)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -214,6 +202,57 @@ func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.
 		d.Free()
 	} else {
 		d.Sub.Inbox.put(d)
+	}
+	return err
+}
+
+// takeBatches takes the delivery's Kafka batches without reading its frames, if its inbox and the node allow that. It
+// reports whether the frames are consumed.
+func (l *sharedLink) takeBatches(d *Delivery, in *bufio.Reader) bool {
+	pipe, local := l.conn.(*inproc.Pipe)
+	framesAreNext := d.Size > 0 && in.Buffered() == 0
+	if !local || !framesAreNext || d.Sub == nil || d.Sub.Inbox.Hold == nil {
+		return false
+	}
+	batches, release := pipe.TakeBatches()
+	if batches == nil {
+		return false
+	}
+	free := d.Sub.Inbox.Hold(d.Size)
+	if free == nil {
+		release()
+		return true
+	}
+	d.Batches = batches
+	d.free = func() {
+		release()
+		free()
+	}
+	return true
+}
+
+// readFrames reads the delivery's frames into the memory that its inbox provides, or discards them.
+func (d *Delivery) readFrames(in *bufio.Reader) (err error) {
+	// Get the memory for the frames. d.Frames stays nil if the subscription has ended or its inbox has no room.
+	switch {
+	case d.Sub == nil, !d.reserve():
+	case d.Sub.Inbox.Allocate != nil:
+		d.Frames, d.free = d.Sub.Inbox.Allocate(d.Size)
+	case d.Sub.Inbox.Reuses && poolsSize(d.Size):
+		d.pooled = takePooled(d.Size)
+		d.Frames = (*d.pooled)[:d.Size]
+	default:
+		d.Frames = memlimit.Allocate(d.Size)
+	}
+	if d.Frames == nil {
+		_, err = in.Discard(d.Size)
+	} else if _, err = io.ReadFull(in, d.Frames); err == nil && d.free != nil {
+		// Verifying the frames now finds them in the CPU's cache, and saves that time between a request and its response.
+		d.verified = d.EachFrame(func(protocol.Frame) (bool, error) { return true, nil }) == nil
+	}
+	// Only a verified delivery is trimmed. A damaged one is passed on as it is, and its receiver reports the damage.
+	if d.verified {
+		d.trim()
 	}
 	return err
 }
@@ -243,7 +282,7 @@ func (d *Delivery) trim() {
 	d.Frames, d.free = frames, free
 }
 
-// Free returns the frames to Inbox.Allocate, or to the pool of Inbox.Reuses.
+// Free returns the frames to Inbox.Allocate, or to the pool of Inbox.Reuses. It releases the segment of Batches.
 func (d *Delivery) Free() {
 	if d.pooled != nil {
 		givePooled(d.pooled)
@@ -251,7 +290,7 @@ func (d *Delivery) Free() {
 	if d.free != nil {
 		d.free()
 	}
-	d.Frames, d.free, d.pooled = nil, nil, nil
+	d.Frames, d.Batches, d.free, d.pooled = nil, nil, nil, nil
 }
 
 // EachFrame verifies the frames of a delivery and calls take for each until it returns false.

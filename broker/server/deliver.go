@@ -198,8 +198,9 @@ type streamRun struct {
 	sub     *subscription // nil = no run is in progress
 	head    []byte
 	section storage.Section
-	sent    int  // bytes written, including the header
-	removed bool // this is the last run of sub, which endRun must release
+	from    uint64 // the section's first offset
+	sent    int    // bytes written, including the header
+	removed bool   // this is the last run of sub, which endRun must release
 }
 
 // sendRun starts to deliver a section that begins at offset from. It builds the DELIVER header and counts the messages
@@ -235,7 +236,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 		return nil
 	}
 	sent, err := c.copyNow(head, section, 0, size)
-	c.sending = streamRun{sub: s, head: head, section: *section, sent: sent, removed: removed}
+	c.sending = streamRun{sub: s, head: head, section: *section, from: from, sent: sent, removed: removed}
 	// Only a part was sent, and sendRest sends the remainder.
 	if err == nil && int64(sent) < int64(len(head))+size {
 		return nil
@@ -259,6 +260,9 @@ func (c *conn) sendRest() error {
 	}
 	if view := &r.sub.view; view.differs() {
 		return c.endRun(c.sendView(r.head, view, &r.section))
+	}
+	if pipe := c.gatewayPipe(); pipe != nil && r.mayOffer() {
+		return c.endRun(c.offerRun(pipe, r))
 	}
 	return c.endRun(c.sendFrom(r.sent, r.head, &r.section, 0, r.section.Size))
 }

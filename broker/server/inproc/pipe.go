@@ -22,13 +22,14 @@ type stream struct {
 	taken          int  // bytes of buffer that were read
 	lent           loan // of a waiting write; it follows buffer
 	writing        bool // a write waits for lent to be read
-	filling        bool // a read runs lent.fill, without mu
+	filling        bool // the reader runs lent.fill or lent.locate, without mu
 	reader, writer side
 }
 
 // loan is the bytes of a write that the reader takes directly from the writer.
 type loan struct {
 	fill       Fill
+	locate     Locate // nil unless it is an Offer
 	read, size int
 	err        error // of fill
 }
@@ -102,20 +103,30 @@ func (p *Pipe) Read(b []byte) (n int, err error) {
 func (s *stream) readLent(b []byte) int {
 	l := s.lent
 	b = b[:min(len(b), l.size-l.read)]
-	s.filling = true
-	s.mu.Unlock()
-	err := l.fill(b, l.read)
-	s.mu.Lock()
-	s.filling = false
-	s.reader.changed.Broadcast() // another Read may wait for its turn
+	var err error
+	s.unlocked(func() { err = l.fill(b, l.read) })
 	if s.lent.err = err; err != nil {
 		b = nil
 	}
 	s.lent.read += len(b)
+	s.wakeWriterIfDone()
+	return len(b)
+}
+
+// unlocked runs a function of the waiting write without mu, which the caller holds. The write does not return meanwhile.
+func (s *stream) unlocked(f func()) {
+	s.filling = true
+	s.mu.Unlock()
+	f()
+	s.mu.Lock()
+	s.filling = false
+	s.reader.changed.Broadcast() // another Read may wait for its turn
+}
+
+func (s *stream) wakeWriterIfDone() {
 	if !s.lent.open() || s.writeErr() != nil {
 		s.writer.changed.Broadcast()
 	}
-	return len(b)
 }
 
 func (s *stream) writeErr() error {
@@ -156,13 +167,18 @@ func (p *Pipe) Write(b []byte) (n int, err error) {
 //
 // Errors: those of Write and of fill. A part of the bytes may have been read.
 func (p *Pipe) WriteFrom(size int, fill Fill) (n int, err error) {
+	return p.lend(loan{fill: fill, size: size})
+}
+
+// lend lets the reader take the bytes of l, and waits until it has.
+func (p *Pipe) lend(l loan) (n int, err error) {
 	s := p.out
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for s.writing {
 		s.writer.changed.Wait()
 	}
-	s.lent, s.writing = loan{fill: fill, size: size}, true
+	s.lent, s.writing = l, true
 	s.reader.changed.Broadcast()
 	// Wait until the reader has taken everything or the write fails, but never return while fill is running.
 	for s.filling || s.lent.open() && s.writeErr() == nil {
@@ -171,7 +187,7 @@ func (p *Pipe) WriteFrom(size int, fill Fill) (n int, err error) {
 	n, err = s.lent.read, s.lent.err
 	s.lent, s.writing = loan{}, false
 	s.writer.changed.Broadcast()
-	if n < size && err == nil {
+	if n < l.size && err == nil {
 		err = s.writeErr()
 	}
 	return n, err

@@ -5,7 +5,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -256,9 +255,6 @@ func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 func worthCopying(err error) bool {
 	return err != nil && err != unix.EPIPE && err != unix.ECONNRESET && err != unix.ETIMEDOUT
 }
-
-// copyBuffers are the buffers of tryCopy.
-var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 
 // tryCopy is trySendfile with pread and write. It holds no buffer while the socket is full: bytes that
 // the socket did not take are read again.

@@ -5,6 +5,7 @@ package socket
 import (
 	"errors"
 	"log/slog"
+	"net"
 )
 
 func (s *Socket) tune(func() *slog.Logger) {}
@@ -34,6 +35,11 @@ func (s *Socket) WhenWritable(f func(fd uintptr) bool) error {
 
 // SendFile is not supported on this platform.
 func (s *Socket) SendFile(uintptr, int64, int64) error { return errors.ErrUnsupported }
+
+func (r FileRange) sendfile(net.Conn) int64 { return 0 }
+
+// Cork does nothing on this platform.
+func Cork(net.Conn) (uncork func()) { return func() {} }
 
 func (s *Socket) setBacklog(int) error { return errors.ErrUnsupported }
 

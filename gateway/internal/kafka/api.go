@@ -131,7 +131,7 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 		return nil
 	}
 	c.namedSoftware, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
-	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
+	c.librdkafka, c.franz = isLibrdkafka(q.ClientSoftwareName), q.ClientSoftwareName == franzClient
 	c.codec = fetchCodec(q.ClientSoftwareName)
 	for _, f := range features {
 		r.SupportedFeatures = append(r.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{Name: f.name, MinVersion: f.level, MaxVersion: f.level})

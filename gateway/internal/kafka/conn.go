@@ -57,6 +57,7 @@ type conn struct {
 	clientID       string    // of that request
 
 	librdkafka bool // the client's software is built on it
+	franz      bool // that software is franzClient
 
 	certified      bool  // the client has logged in with its certificate
 	certificateErr error // why that has failed

@@ -55,7 +55,7 @@ type cursor struct {
 	held      int    // bytes of memory that they occupy
 	free      func() // returns that memory
 
-	queue    []native.Delivery // verified frames
+	queue    []native.Delivery // verified frames, or batches in their segment
 	queued   int               // their bytes, and those of converted
 	expanded int               // their bytes after decompression, where they need it
 	ready    int               // the part of expanded that needs no conversion
@@ -179,6 +179,9 @@ func (cur *cursor) accept(d native.Delivery) {
 	case cur.err != nil:
 	case d.Err != nil:
 		cur.err = d.Err
+	case d.Batches != nil:
+		cur.acceptStored(d)
+		return
 	case d.Frames == nil:
 		cur.err = errNoMemory
 		// Note when the cursor began to wait for memory, so that it is served first if that lasts.
@@ -218,6 +221,13 @@ func (cur *cursor) countFrame(f protocol.Frame, sign int) {
 	}
 }
 
+// countReady counts n more queued bytes that need no conversion. n is negative when they leave.
+func (cur *cursor) countReady(n int) {
+	cur.queued += n
+	cur.expanded += n
+	cur.ready += n
+}
+
 // unconverted returns the bytes after decompression of the frames that need a conversion.
 func (cur *cursor) unconverted() int { return cur.expanded - cur.ready }
 
@@ -225,6 +235,9 @@ func (cur *cursor) unconverted() int { return cur.expanded - cur.ready }
 // convert, or if its first frame needs no conversion or would not fit.
 func (cur *cursor) reserve(memory *readAhead, limit int) bool {
 	if cur.converted != nil || len(cur.queue) == 0 || cur.unconverted() < frameSize || limit < frameSize {
+		return false
+	}
+	if cur.queue[0].Batches != nil {
 		return false
 	}
 	size := min(cur.unconverted()+cur.unconverted()/16, limit)
@@ -251,9 +264,7 @@ func (cur *cursor) convert() {
 	cur.takeQueue(&out, len(room), false)
 	out.release()
 	cur.converted, cur.held, cur.free, cur.next = out.made, held, free, next
-	cur.queued += len(out.made)
-	cur.expanded += len(out.made)
-	cur.ready += len(out.made)
+	cur.countReady(len(out.made))
 	if len(out.made) == 0 {
 		cur.freeConverted()
 	}
@@ -274,7 +285,7 @@ func (cur *cursor) take(out *fetchedBatches, limit int) {
 	}
 	out.share(cur.converted[:n])
 	cur.converted = cur.converted[n:]
-	cur.queued, cur.expanded, cur.ready = cur.queued-n, cur.expanded-n, cur.ready-n
+	cur.countReady(-n)
 	// The response is full, and queued frames must not overtake the converted batches that remain.
 	if len(cur.converted) > 0 {
 		return
@@ -299,6 +310,14 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 	aborted := false
 	for len(cur.queue) > 0 {
 		d := &cur.queue[0]
+		if d.Batches != nil {
+			if !mayShare || !cur.takeStored(out, limit, d) {
+				break
+			}
+			told, aborted = cur.next, false
+			cur.passOnIfUsed(out)
+			continue
+		}
 		f := firstFrame(d.Frames)
 		used := len(f)
 		if joined := cur.takeJoined(out, limit, d.Frames); joined > 0 {
@@ -323,12 +342,8 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 				told, aborted = cur.next, false
 			}
 		}
-		// Remove the frames from their delivery. A delivery that is used up goes to out, which frees it later.
-		if cur.queued, d.Frames = cur.queued-used, d.Frames[used:]; len(d.Frames) == 0 {
-			out.deliveries = append(out.deliveries, *d)
-			*d = native.Delivery{} // the queue's array would keep the buffer alive after the budget has released it
-			cur.queue = cur.queue[1:]
-		}
+		cur.queued, d.Frames = cur.queued-used, d.Frames[used:]
+		cur.passOnIfUsed(out)
 	}
 	switch {
 	case told == cur.next:
@@ -336,6 +351,15 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 		out.extend(appendAbortMarker(out.made, cur.next))
 	default: // compaction has removed the last records
 		out.extend(appendEmptyBatch(out.made, cur.next))
+	}
+}
+
+// passOnIfUsed moves the first delivery of the queue to out if nothing is left of it. out frees it later.
+func (cur *cursor) passOnIfUsed(out *fetchedBatches) {
+	if d := &cur.queue[0]; len(d.Frames) == 0 && len(d.Batches) == 0 {
+		out.deliveries = append(out.deliveries, *d)
+		*d = native.Delivery{} // the queue's array would keep the buffer alive after the budget has released it
+		cur.queue = cur.queue[1:]
 	}
 }
 
@@ -371,7 +395,7 @@ func (cur *cursor) takeFrame(out *fetchedBatches, limit int, f protocol.Frame, m
 		}
 		return err
 	}
-	if !mayShare || out.size > 0 && out.size+len(batch) > limit {
+	if !mayShare || !out.hasRoom(len(batch), limit) {
 		return errNoRoom
 	}
 	// The stored batch is as its producer sent it, so the offset that the broker gave it is filled in now.
@@ -406,10 +430,27 @@ func (m *readAhead) allocate(size int) (frames []byte, free func()) { return m.a
 // saves time, so the buffer never uses the memory that a Fetch has lent to deliveries.
 func (m *readAhead) allocateSpare(size int) (room []byte, free func()) { return m.acquire(size, false) }
 
-// acquire returns a buffer and the function that frees it, or nil if there is no memory. It takes the memory from the
-// budget if it can. A buffer that is needed, for a delivery, may use the loan instead; if that fails too, its size is
-// noted for the next loan.
+// hold is allocate for a delivery that stays in its segment. That takes hardly any memory, but counts like a buffer, so
+// that the budget also bounds the segments that consumers keep open.
+func (m *readAhead) hold(size int) (free func()) { return m.charge(size, true) }
+
+// acquire returns a buffer and the function that frees it, or nil if charge refuses it.
 func (m *readAhead) acquire(size int, needed bool) (room []byte, free func()) {
+	refund := m.charge(size, needed)
+	if refund == nil {
+		return nil, nil
+	}
+	b := newBuffer(size)
+	return b.bytes[:size], func() {
+		b.free()
+		refund()
+	}
+}
+
+// charge counts a buffer and returns the function that undoes that, or nil if there is no memory. It takes the memory
+// from the budget if it can. A buffer that is needed, for a delivery, may use the loan instead; if that fails too, its
+// size is noted for the next loan.
+func (m *readAhead) charge(size int, needed bool) (refund func()) {
 	// from is the counter that pays for the buffer: kept for the budget, or lent for the loan. The loan is memory that
 	// the current request has reserved, so that a Fetch can advance although the budget has none to keep.
 	n, from := bufferSize(size), &m.kept
@@ -417,21 +458,19 @@ func (m *readAhead) acquire(size int, needed bool) (room []byte, free func()) {
 	defer m.mu.Unlock()
 	switch {
 	case m.closed:
-		return nil, nil
+		return nil
 	// The budget has room, and keep has charged it.
 	case m.mayKeep(n, needed) && m.conn.keep(n):
 	case !needed:
-		return nil, nil
+		return nil
 	case n <= m.loan:
 		m.loan, from = m.loan-n, &m.lent
 	default:
 		m.dropped = max(m.dropped, n)
-		return nil, nil
+		return nil
 	}
 	*from += n
-	b := newBuffer(size)
-	return b.bytes[:size], func() {
-		b.free()
+	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		*from -= n

@@ -28,7 +28,7 @@
 //
 // Fetch reads ahead, and drops what has no room, because its connection also carries heartbeats and must not wait. A
 // consumer gets only the codecs that it is known to have, because several clients read only gzip without an extra
-// package.
+// package. Large batches of a node in this process are read ahead only by their position (see fetch_stored.go).
 //
 // The table of group members is only a cache. A member's generation is a checksum of its partitions and their epochs,
 // so any gateway can verify it. Every temporary failure is NOT_COORDINATOR, which clients retry for every group

@@ -53,6 +53,9 @@ func (c *conn) newConsumer() *consumer {
 	k.starter = starter{slots: make(chan struct{}, maxStarting), finished: make(chan struct{}, 1)}
 	k.window = newWindow()
 	k.inbox.Allocate = k.memory.allocate
+	if c.sendsFromSegments() {
+		k.inbox.Hold = k.memory.hold
+	}
 	k.idle = time.AfterFunc(cursorIdle, func() { // a client that has stopped fetching returns its memory
 		if k.mu.TryLock() {
 			defer k.mu.Unlock()
@@ -373,8 +376,8 @@ func (c *conn) respondFromCursors(q *kmsg.FetchRequest, r *kmsg.FetchResponse, c
 // takeAll takes each cursor's batches for a response of at most limit bytes, and returns them in the order of cursors.
 // It serves the cursor at the index first before the others. A cursor that gets no room after that reordering is marked
 // as waiting, so that it gets a turn of its own later.
-func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records [][][]byte) {
-	records = make([][][]byte, len(cursors))
+func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records [][]part) {
+	records = make([][]part, len(cursors))
 	for i := range cursors {
 		at := (first + i) % len(cursors)
 		cur := cursors[at]
@@ -400,7 +403,7 @@ func takeAll(cursors []*cursor, first, limit int, out *fetchedBatches) (records 
 
 // fillFetchResponse sets each partition's offsets and error in the response. A cursor's error is reported only once the
 // client has all records that preceded it. The batches themselves are added by respondFetch.
-func (c *conn) fillFetchResponse(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, records [][][]byte) {
+func (c *conn) fillFetchResponse(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, records [][]part) {
 	r.Topics = make([]kmsg.FetchResponseTopic, len(q.Topics))
 	for i, t := range q.Topics {
 		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"math/rand/v2"
-	"slices"
 	"testing"
 	"time"
 
@@ -56,7 +55,7 @@ func cursorWith(t *testing.T, frames []byte, from uint64) *cursor {
 func takeBatches(cur *cursor, limit int) []byte {
 	var out fetchedBatches
 	cur.take(&out, limit)
-	return slices.Concat(out.cut()...)
+	return joinParts(out.cut())
 }
 
 // seenRecord is what a client's application sees of a record.

@@ -2,22 +2,33 @@ package kafka
 
 import (
 	"encoding/binary"
-	"net"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/api/native"
+	sockets "github.com/millrace-mq/millrace/broker/server/socket"
 )
 
-// This file writes a Fetch response from the memory in which its batches are. kmsg would copy them.
+// This file writes a Fetch response from the memory or the segments in which its batches are. kmsg would copy them.
 
 // minShared is the size in bytes below which copying a part costs less than another entry in a vectored write.
 const minShared = 2 << 10
 
+// part is a piece of a response: bytes in memory, and then a range of a segment, which may be empty.
+type part struct {
+	bytes  []byte
+	stored sockets.FileRange
+}
+
+func (p *part) size() int { return len(p.bytes) + int(p.stored.Size) }
+
+// isCopied reports whether the part is encoded together with the fields around it.
+func (p *part) isCopied() bool { return p.stored.Size == 0 && len(p.bytes) < minShared }
+
 // fetchedBatches are the batches of a response, in order. The zero value is empty.
 type fetchedBatches struct {
-	parts [][]byte
+	parts []part
 	size  int // bytes of the parts
 
 	// made holds the batches that are converted for this response.
@@ -33,9 +44,16 @@ type fetchedBatches struct {
 // share adds batches without copying them.
 func (f *fetchedBatches) share(batches []byte) {
 	if len(batches) > 0 {
-		f.parts, f.size, f.open = append(f.parts, batches), f.size+len(batches), false
+		f.add(part{bytes: batches})
 	}
 }
+
+func (f *fetchedBatches) add(p part) {
+	f.parts, f.size, f.open = append(f.parts, p), f.size+p.size(), false
+}
+
+// hasRoom reports whether a batch of n bytes keeps the response within limit, or is its first.
+func (f *fetchedBatches) hasRoom(n, limit int) bool { return f.size == 0 || f.size+n <= limit }
 
 // extend adds the batches that the caller has appended to f.made. longer is the result of that append.
 func (f *fetchedBatches) extend(longer []byte) {
@@ -45,14 +63,14 @@ func (f *fetchedBatches) extend(longer []byte) {
 	}
 	f.size += len(longer) - start
 	if last := len(f.parts) - 1; f.open {
-		start -= len(f.parts[last])
+		start -= len(f.parts[last].bytes)
 		f.parts = f.parts[:last]
 	}
-	f.parts, f.made, f.open = append(f.parts, longer[start:]), longer, true
+	f.parts, f.made, f.open = append(f.parts, part{bytes: longer[start:]}), longer, true
 }
 
 // cut removes and returns the parts so far, which are those of one partition.
-func (f *fetchedBatches) cut() [][]byte {
+func (f *fetchedBatches) cut() []part {
 	parts := f.parts
 	f.parts, f.open = parts[len(parts):], false
 	return parts
@@ -76,11 +94,11 @@ const (
 	fetchReplicaVersion  = 11
 )
 
-// fetchEncoder encodes a response as a list of buffers.
+// fetchEncoder encodes a response as a list of parts.
 type fetchEncoder struct {
 	version  int16
 	flexible bool
-	out      net.Buffers
+	out      []part
 	size     int    // bytes of out
 	b        []byte // what follows out
 }
@@ -88,7 +106,7 @@ type fetchEncoder struct {
 // encodeFetch returns a response with its size and header. records has the batches of each partition of r in order, instead
 // of its field RecordBatches. The response has no aborted transactions and no tagged fields. The fields are appended to
 // scratch, and the larger batches are not copied.
-func encodeFetch(scratch []byte, correlation int32, r *kmsg.FetchResponse, records [][][]byte) (_ net.Buffers, size int) {
+func encodeFetch(scratch []byte, correlation int32, r *kmsg.FetchResponse, records [][]part) (_ []part, size int) {
 	e := fetchEncoder{version: r.Version, flexible: r.IsFlexible(), b: scratch}
 	e.b = kbin.AppendInt32(e.b, 0) // the size
 	e.b = kbin.AppendInt32(e.b, correlation)
@@ -117,13 +135,13 @@ func encodeFetch(scratch []byte, correlation int32, r *kmsg.FetchResponse, recor
 	}
 	e.noTags()
 	e.flush()
-	binary.BigEndian.PutUint32(e.out[0], uint32(e.size-4))
+	binary.BigEndian.PutUint32(e.out[0].bytes, uint32(e.size-4))
 	return e.out, e.size
 }
 
-// partition encodes one partition of the response. Small parts of its batches are copied, and each large one becomes a
-// buffer of its own.
-func (e *fetchEncoder) partition(p *kmsg.FetchResponseTopicPartition, parts [][]byte) {
+// partition encodes one partition of the response. Small parts of its batches are copied, and the others are
+// referred to.
+func (e *fetchEncoder) partition(p *kmsg.FetchResponseTopicPartition, parts []part) {
 	e.b = kbin.AppendInt32(e.b, p.Partition)
 	e.b = kbin.AppendInt16(e.b, p.ErrorCode)
 	e.b = kbin.AppendInt64(e.b, p.HighWatermark)
@@ -137,16 +155,16 @@ func (e *fetchEncoder) partition(p *kmsg.FetchResponseTopicPartition, parts [][]
 	}
 	size := 0
 	for _, part := range parts {
-		size += len(part)
+		size += part.size()
 	}
 	e.length(size) // never null, on which some clients fail
 	for _, part := range parts {
-		if len(part) < minShared {
-			e.b = append(e.b, part...)
+		if part.isCopied() {
+			e.b = append(e.b, part.bytes...)
 			continue
 		}
 		e.flush()
-		e.out, e.size = append(e.out, part), e.size+len(part)
+		e.out, e.size = append(e.out, part), e.size+part.size()
 	}
 	e.noTags()
 }
@@ -168,21 +186,21 @@ func (e *fetchEncoder) noTags() {
 	}
 }
 
-// flush moves the bytes encoded so far to the list of buffers.
+// flush moves the bytes encoded so far to the list of parts.
 func (e *fetchEncoder) flush() {
 	if len(e.b) > 0 {
-		e.out, e.size, e.b = append(e.out, e.b), e.size+len(e.b), e.b[len(e.b):]
+		e.out, e.size, e.b = append(e.out, part{bytes: e.b}), e.size+len(e.b), e.b[len(e.b):]
 	}
 }
 
 // respondFetch writes a Fetch response without copying its large batches, and clears x.r so that the usual path does
 // not answer again. records has the batches of each partition. holds says that they count against the memory budget, in
 // which case a slow client gets less time to read them.
-func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][][]byte, holds bool) error {
+func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][]part, holds bool) error {
 	for _, parts := range records {
 		for _, part := range parts {
-			if len(part) < minShared {
-				x.responseSize += len(part)
+			if part.isCopied() {
+				x.responseSize += part.size()
 			}
 		}
 	}
@@ -195,5 +213,5 @@ func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][][]byte, holds
 	c.server.counters.sent.Add(uint64(size))
 	x.r = nil
 
-	return c.writeBuffersInSteps(out, holds || x.charged > 0)
+	return c.writeParts(out, holds || x.charged > 0)
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -220,7 +219,7 @@ func TestFetchConvertsCompressedBacklogsAheadInParallel(t *testing.T) {
 		require.Zero(t, cur.next, "nothing was sent yet")
 		var out fetchedBatches
 		cur.take(&out, minWindow)
-		response := kmsg.FetchResponseTopicPartition{RecordBatches: slices.Concat(out.parts...)}
+		response := kmsg.FetchResponseTopicPartition{RecordBatches: joinParts(out.parts)}
 		out.release()
 		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{}, &response, kgo.DefaultDecompressor(), nil)
 		require.NoError(t, got.Err)

@@ -300,16 +300,24 @@ func TestCreditCountsTheLargeFramesThatItBrings(t *testing.T) {
 	})
 }
 
+// joinParts joins parts that are in memory.
+func joinParts(parts []part) (joined []byte) {
+	for _, p := range parts {
+		joined = append(joined, p.bytes...)
+	}
+	return joined
+}
+
 func TestFetchResponseIsEncodedAsByKmsg(t *testing.T) {
-	small, large := []byte("small"), noise(minShared)
-	records := [][][]byte{nil, {small}, {large, small, large}, {small, large, large}}
+	small, large := part{bytes: []byte("small")}, part{bytes: noise(minShared)}
+	records := [][]part{nil, {small}, {large, small, large}, {small, large, large}}
 	for version := int16(4); version <= fetchByIDVersion; version++ {
 		r := &kmsg.FetchResponse{Version: version, ThrottleMillis: 1, ErrorCode: 2, SessionID: 3}
 		r.Topics = []kmsg.FetchResponseTopic{{Topic: "a", TopicID: [16]byte{4}}, {Topic: "bb", TopicID: [16]byte{5}}}
 		for i, parts := range records {
 			p := kmsg.NewFetchResponseTopicPartition()
 			p.Partition, p.ErrorCode, p.HighWatermark, p.LastStableOffset, p.LogStartOffset = int32(i), 6, 7, 8, 9
-			p.RecordBatches = append([]byte{}, slices.Concat(parts...)...)
+			p.RecordBatches = append([]byte{}, joinParts(parts)...)
 			r.Topics[i/2].Partitions = append(r.Topics[i/2].Partitions, p)
 		}
 		want := kbin.AppendInt32(nil, 99)
@@ -318,9 +326,9 @@ func TestFetchResponseIsEncodedAsByKmsg(t *testing.T) {
 		}
 		want = kbin.AppendBytes(nil, r.AppendTo(want))
 		got, size := encodeFetch(nil, 99, r, records)
-		require.Equal(t, want, slices.Concat(got...), "version %d", version)
+		require.Equal(t, want, joinParts(got), "version %d", version)
 		require.Len(t, want, size)
-		require.Same(t, &large[0], &got[1][0])
+		require.Same(t, &large.bytes[0], &got[1].bytes[0])
 	}
 }
 
@@ -362,7 +370,7 @@ func TestUnchangedBatchesAreNotConvertedAhead(t *testing.T) {
 	var out fetchedBatches
 	cur.take(&out, minWindow)
 	require.Len(t, out.parts, 2)
-	require.Same(t, &frame.KafkaBatch()[0], &out.parts[1][0])
+	require.Same(t, &frame.KafkaBatch()[0], &out.parts[1].bytes[0])
 	require.Equal(t, []int{0, 0, 0}, []int{cur.queued, cur.expanded, cur.ready})
 	require.NotZero(t, k.memory.used(), "the response is not written yet")
 	out.release()
