@@ -44,9 +44,10 @@ func Cork(nc net.Conn) (uncork func()) {
 		return func() {}
 	}
 	set := func(on int) {
-		_ = raw.Control(func(fd uintptr) { // fails only if the connection has ended
+		option := func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_CORK, on) // fails only if it is not TCP
-		})
+		}
+		_ = raw.Control(option) // fails only if the connection has ended
 	}
 	set(1)
 	return func() { set(0) }
