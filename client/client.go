@@ -138,9 +138,10 @@ func checkAddr(addr string) error {
 // Close sends the messages that the client's producers have accepted, and then stops the client. Iterators yield
 // ErrClosed and requests fail.
 //
-// It waits at most for the producers' DeliveryTimeout, 30 s by default. To wait less, first call Producer.Close with a
-// context. Messages that were not stored are counted in an *UndeliveredError, which Close returns and also logs, because
-// a deferred call drops it. Later calls wait for the first, and return nil.
+// During an outage it waits for the producers' DeliveryTimeout, 30 s by default. It waits at most twice as long if the
+// link is slow, or the program publishes meanwhile. To wait less, first call Producer.Close with a context. Messages that
+// were not stored are counted in an *UndeliveredError, which Close returns and also logs, because a deferred call drops
+// it. Later calls wait for the first, and return nil.
 func (c *Client) Close() (err error) {
 	c.closing.Do(func() {
 		if err = c.producers.Close(); err != nil {

@@ -423,3 +423,18 @@ func TestClientCloseLetsEveryProducerAcceptMessagesWhileItWaitsForOne(t *testing
 		require.EqualValues(t, 2, recordsIn(t, b.Client(), "t"))
 	})
 }
+
+func TestClientCloseSendsAMessageThatWasAcceptedAfterItsProducersTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		slow := producer(t, c)
+		hasty := producer(t, c, client.DeliveryTimeout(2*time.Second), client.Linger(time.Second))
+		require.NoError(t, slow.Async(message("m"), func(client.Ack, error) {
+			time.Sleep(5 * time.Second)
+			assert.NoError(t, hasty.Async(message("m"), nil))
+		}))
+		require.NoError(t, c.Close())
+		require.EqualValues(t, 2, recordsIn(t, b.Client(), "t"))
+	})
+}

@@ -21,17 +21,20 @@ func (p *Producer) closeWithClient(draining *sync.WaitGroup) error {
 	if p.cfg.Transactional { // its open transaction will never commit
 		limit = 0
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	first, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	p.mu.Lock()
 	p.clientClosing = true
 	p.mu.Unlock()
 	// Handlers may still be running. If any producer refused their messages throughout a long wait, their jobs would use
 	// up attempts.
-	_ = p.Drain(ctx) // close reports what is left
+	_ = p.Drain(first) // close reports what is left
 	draining.Done()
 	draining.Wait()
-	return p.close(ctx, context.Background())
+	// The messages that were accepted meanwhile get a whole timeout too.
+	second, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	return p.close(second, context.Background())
 }
 
 // close implements Close. ctx limits the wait for the outcomes of buffered messages, and announcing limits the wait in
