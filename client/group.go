@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// ErrFenced reports that this member no longer owns a partition. The next owner continues from the
-// committed offset. It matches protocol.Fenced.
+// ErrFenced reports that this member no longer owns a partition, or may not. The next owner continues from
+// the committed offset. It matches protocol.Fenced.
 var ErrFenced = group.ErrFenced
 
 // ErrStuck reports that a loop held a batch for longer than MaxHold, so its member left the group.

@@ -106,6 +106,9 @@ func (g *Group) Tick(now int64) []Event {
 				g.force(p, now)
 			case failed:
 				g.retry(p, now)
+			case leased:
+				g.setState(p, free)
+				g.advance(p, now)
 			}
 		})
 	}
@@ -131,7 +134,7 @@ func (g *Group) extendAfterStall(now int64) {
 }
 
 // rearm recomputes when the next Tick is needed: at the earliest of the next assignment, a member's session timeout,
-// the deadline of a revoked partition, and the retry of a failed record.
+// the deadline of a revoked partition, the end of a lease, and the retry of a failed record.
 func (g *Group) rearm() {
 	g.next = math.MaxInt64
 	if g.stale {
@@ -142,7 +145,7 @@ func (g *Group) rearm() {
 	}
 	if g.moving > 0 {
 		g.each(func(p *partition) {
-			if p.state == revoking || p.state == failed {
+			if p.state.hasDeadline() {
 				g.arm(p.deadline)
 			}
 		})

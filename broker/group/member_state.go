@@ -80,7 +80,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	m := g.member(j.Member)
 	switch {
 	case m == nil:
-		m = &memberState{id: j.Member, instance: j.Instance, since: now}
+		m = &memberState{id: j.Member, instance: j.Instance, since: now, lease: j.Lease}
 		// A static member that has restarted takes the place of its former process.
 		if old := g.instance(j.Instance); old != nil {
 			g.supersede(old, m, now)
@@ -199,7 +199,7 @@ func checkHeld(held []Grant, limit int) error {
 }
 
 // supersede replaces old by m, a new process with the same instance name. The partitions stay with the instance, but
-// under new epochs, so that the old process is fenced if it still runs.
+// under new epochs, so that the old process is fenced if it still runs. They wait for the end of its lease.
 func (g *Group) supersede(old, m *memberState, now int64) {
 	g.end(old, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("member %d of group %q took over instance %q", m.id, g.name, m.instance)})
 	m.previous = append(old.previous, old.id)
@@ -302,7 +302,7 @@ func (g *Group) Leave(now int64, id, connection uint64) ([]Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.connected = false
+	m.connected, m.lease = false, false
 	g.remove(m, now)
 	g.catchUp(now)
 	return g.takeEvents(), nil
@@ -414,6 +414,7 @@ func (g *Group) remove(m *memberState, now int64) {
 			p.target = nil
 		}
 		if p.owner == m && p.state.holds() {
+			g.noteLease(p)
 			g.setState(p, free)
 			g.advance(p, now)
 		}

@@ -16,7 +16,8 @@ import (
 //	 └───────────────────────────────────┴──────────────────────────┘
 //
 // Nothing leaves writing but the answer for the record that was asked for: until then it is not known whether the log has
-// it, so no other member may be told anything about the partition.
+// it, so no other member may be told anything about the partition. A partition that was taken from a member with a lease
+// passes through leased before it is written for another one.
 type state uint8
 
 const (
@@ -25,6 +26,7 @@ const (
 	failed                // that record may be in the log or not; the next try is at deadline
 	owned                 // owner was told, or will be when it is back
 	revoking              // owner was told to give it up; it is taken at deadline
+	leased                // nobody owns it, but a former owner may work on it until deadline
 )
 
 // unknownMember stands for the member of a record that should have named nobody, and may not have reached the log.
@@ -42,7 +44,8 @@ type partition struct {
 	topic    *topic
 	owner    *memberState
 	target   *memberState // the intended owner; nil = nobody, or unknown until the next target
-	deadline int64        // revoking: when it is taken; failed: the next try
+	deadline int64        // revoking: when it is taken; failed, leased: the next try
+	lease    lease        // of the last owner from which it was taken without notice
 	paused   int64        // when the wait for the next member began; 0 = it does not wait
 	recorded uint64       // member of the newest OWNER record, as far as is known; 0 = nobody
 	listed   uint64       // Group.listing of the last compare in which its owner listed it
@@ -52,10 +55,19 @@ type partition struct {
 	repeat   bool // failed: the same record may be tried again under the same epoch
 }
 
+// lease says until when a member may work on a partition if it does not learn that it has lost it.
+type lease struct {
+	member uint64
+	until  int64
+}
+
 func (p *partition) grant() Grant { return Grant{Partition{p.topic.name, p.number}, p.epoch} }
 
 // moving reports whether a partition in this state is changing owners.
-func (s state) moving() bool { return s == writing || s == failed || s == revoking }
+func (s state) moving() bool { return s == writing || s.hasDeadline() }
+
+// hasDeadline reports whether Tick moves a partition in this state on.
+func (s state) hasDeadline() bool { return s == failed || s == revoking || s == leased }
 
 // setState changes the state of p, and keeps the counts of its owner and of the group in step.
 func (g *Group) setState(p *partition, s state) {
@@ -90,9 +102,14 @@ func (g *Group) advance(p *partition, now int64) {
 		if p.target == nil && !g.stale {
 			p.paused = 0 // no member is waiting for it
 		}
-		if p.target != nil {
+		switch {
+		case p.awaitsLease(now):
+			g.setState(p, leased)
+			p.deadline = p.lease.until
+			g.arm(p.deadline)
+		case p.target != nil:
 			g.write(p, p.target)
-		} else if p.recorded != 0 && !g.stale {
+		case p.recorded != 0 && !g.stale:
 			g.write(p, nil) // fences the last owner, and records for a restart that there is none
 		}
 	case owned:
@@ -110,6 +127,20 @@ func (g *Group) advance(p *partition, now int64) {
 		g.arm(p.deadline)
 		g.pushRevoke(p.owner, p)
 	}
+}
+
+// noteLease is called before p is taken from an owner that has not released it. An OWNER record does not say whether its
+// member has a lease, so a restored one is assumed to.
+func (g *Group) noteLease(p *partition) {
+	if m := p.owner; m.lease || m.restored {
+		p.lease = lease{m.id, m.heard + min(g.sessionTimeout(m), g.c.Session)}
+	}
+}
+
+// awaitsLease reports whether the target of p must wait for the lease of a former owner. Only members with leases promise
+// one handler at a time, so others do not wait.
+func (p *partition) awaitsLease(now int64) bool {
+	return p.target != nil && p.target.lease && p.target.id != p.lease.member && now < p.lease.until
 }
 
 // write starts to give p to m, or to nobody if m is nil. It raises the partition's epoch and asks for the OWNER record,
@@ -136,7 +167,7 @@ func (g *Group) Unrecorded() bool {
 	if g.stale { // a free partition gets its record only with the next target
 		return true
 	}
-	pending := func(p *partition) bool { return p.state == writing || p.state == failed }
+	pending := func(p *partition) bool { return p.state.moving() && !p.state.holds() }
 	hasPending := func(t *topic) bool { return slices.ContainsFunc(t.partitions, pending) }
 	return g.moving > 0 && slices.ContainsFunc(g.topics, hasPending)
 }
@@ -201,6 +232,7 @@ func (g *Group) Newer(now int64, record Grant) []Event {
 		return nil
 	}
 	if p.state.holds() {
+		g.noteLease(p)
 		g.pushLost(p.owner, p.grant())
 	}
 	// Whom that record names is unknown, and the group's own last record can no longer be repeated.

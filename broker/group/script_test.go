@@ -145,7 +145,7 @@ func (s *script) do(line string) {
 			owners = append(owners, o)
 		}
 		s.told(s.g.Topic(s.now, arg(1), int(number(arg(2))), owners))
-	case "join": // join MEMBER TOPICS [on=CONNECTION] [instance=NAME] [patient] [held=…]
+	case "join": // join MEMBER TOPICS [on=CONNECTION] [instance=NAME] [patient] [lease] [held=…]
 		s.join(number(arg(1)), strings.Split(arg(2), ","), options(words[3:]))
 	case "beat": // beat MEMBER [held=…]
 		id, o := number(arg(1)), options(words[2:])
@@ -182,6 +182,8 @@ func (s *script) do(line string) {
 		}
 		s.writes = slices.DeleteFunc(s.writes, func(e Event) bool { return e.Grant == g })
 		s.told(s.g.Failed(s.now, g, uint32(seen)), nil)
+	case "seek": // seek PARTITION@EPOCH
+		s.told(s.g.Newer(s.now, grants(arg(1))[0]), nil)
 	case "wait":
 		s.wait(duration(arg(1)))
 	case "late": // like wait, but nobody ticks meanwhile
@@ -197,6 +199,7 @@ func (s *script) do(line string) {
 func (s *script) join(id uint64, topics []string, o map[string]string) {
 	j := Join{Member: id, Connection: s.connections[id], Instance: o["instance"], Topics: topics, Held: grants(o["held"])}
 	_, j.Patient = o["patient"]
+	_, j.Lease = o["lease"]
 	if o["on"] != "" {
 		j.Connection = number(o["on"])
 	}

@@ -46,7 +46,7 @@ func unsound(g *Group) string {
 				return fmt.Sprintf("%v is not revoked", p.grant())
 			case p.target != nil && !slices.Contains(g.members, p.target):
 				return fmt.Sprintf("%v is for a member that is gone", p.grant())
-			case (p.state == revoking || p.state == failed) && p.deadline < g.next:
+			case p.state.hasDeadline() && p.deadline < g.next:
 				return fmt.Sprintf("%v is due before the next tick", p.grant())
 			}
 		}
@@ -86,7 +86,7 @@ func TestNothingThatIsSaidUpsetsAGroup(t *testing.T) {
 				events, err = g.Topic(now, names[r.IntN(3)], r.IntN(6), []Owner{{r.Uint64N(7), r.Uint32N(5), ""}, {r.Uint64N(7), r.Uint32N(5), "x"}})
 			case 2, 3:
 				instance := []string{"", "", "x", "y"}[r.IntN(4)]
-				events, err = g.Join(now, Join{Member: member, Connection: connection, Instance: instance, Topics: names[r.IntN(3):], Patient: r.IntN(3) == 0, Held: some()})
+				events, err = g.Join(now, Join{Member: member, Connection: connection, Instance: instance, Topics: names[r.IntN(3):], Patient: r.IntN(3) == 0, Lease: member%2 == 0, Held: some()})
 			case 4:
 				events, err = g.Heartbeat(now, Heartbeat{member, connection, r.Uint64N(9), r.IntN(2) == 0, some()})
 			case 5:

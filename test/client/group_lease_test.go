@@ -40,9 +40,9 @@ func (calls blockedCalls) handle(ctx context.Context, _ []*client.Record) error 
 }
 
 // startSuccessor runs another member, and returns the cause of former as its first call has found it.
-func startSuccessor(t *testing.T, c *client.Client, former context.Context) <-chan error {
+func startSuccessor(t *testing.T, c *client.Client, former context.Context, options ...client.GroupOption) <-chan error {
 	causes := make(chan error, 100)
-	startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
+	startGroupWork(t, joinGroup(t, c, options...), func(context.Context, []*client.Record) error {
 		causes <- context.Cause(former)
 		return nil
 	})
@@ -70,11 +70,72 @@ func TestGroupCallEndsBeforeItsPartitionMoves(t *testing.T) {
 				testenv.Sleep(10 * time.Second)
 				require.NoError(t, former.Err(), "heartbeats keep the call alive")
 				cut(t, &link)
-				require.ErrorIs(t, <-startSuccessor(t, c, former), client.ErrFenced)
+				cause := <-startSuccessor(t, c, former)
+				require.ErrorIs(t, cause, client.ErrFenced)
+				require.EqualError(t, cause, "client: the partition may move, because the broker has not answered the member's heartbeats in time")
 				require.Empty(t, calls)
 			})
 		}
 	}
+}
+
+func TestGroupCallEndsBeforeANewProcessGetsItsInstance(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		topicOf(t, c, 1)
+		share(t, c, 1, 1)
+		var link line
+		calls := make(blockedCalls, 10)
+		startGroupWork(t, joinGroup(t, another(t, b.Addr(), client.Dialer(link.dial)), client.Instance("a")), calls.handle)
+		former := <-calls
+		link.kill()
+		require.ErrorIs(t, <-startSuccessor(t, c, former, client.Instance("a")), client.ErrFenced)
+	})
+}
+
+func TestGroupInstanceThatHasStoppedKeepsItsPartitionsAndLeavesNoLease(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		first := startGroupWork(t, joinGroup(t, c, client.Instance("a")), acceptRecords)
+		testenv.Sleep(time.Second)
+		other := startGroupWork(t, joinGroup(t, c), acceptRecords)
+		stopped := during(t, first.stop)
+		testenv.Sleep(time.Second)
+		share(t, c, 1, 1)
+		next := startGroupWork(t, joinGroup(t, c, client.Instance("a")), acceptRecords)
+		testenv.Sleep(time.Second)
+		require.NoError(t, stopped())
+		require.Equal(t, []int{1}, next.takeCalls())
+		require.Empty(t, other.takeCalls())
+	})
+}
+
+func TestGroupCallEndsBeforeASeekMovesItsPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		topicOf(t, c, 2)
+		share(t, c, 2, 1)
+		var link line
+		calls := make(blockedCalls, 10)
+		g := joinGroup(t, another(t, b.Addr(), client.Dialer(link.dial)))
+		ctx, stop := context.WithCancel(t.Context())
+		ended := during(t, func() error { return g.WorkMany(ctx, client.SetOptions{Size: 2, Wait: time.Minute}, calls.handle) })
+		former := <-calls
+		causes := startSuccessor(t, c, former)
+		testenv.Sleep(time.Second) // one partition now waits for the call
+		thaw := link.freeze(t)
+		starts := []protocol.OffsetsItem{{Partition: 0, Position: protocol.Start}, {Partition: 1, Position: protocol.Start}}
+		_, err := c.SeekGroup(t.Context(), "g", "t", starts, false)
+		require.NoError(t, err)
+		cause := <-causes
+		stop()
+		thaw()
+		testenv.Sleep(time.Minute)
+		require.NoError(t, ended())
+		require.ErrorIs(t, cause, client.ErrFenced)
+	})
 }
 
 func TestGroupBeginsNoCallForAPartitionThatItMayHaveLost(t *testing.T) {
@@ -219,12 +280,17 @@ func TestGroupDiagnosisNamesAStuckCallAndItsProcess(t *testing.T) {
 			require.NoError(t, raw.Of(c).Ask(t.Context(), protocol.OpGroupActivity, "g", nil, &a))
 			return a
 		}
-		share(t, c, 1, 1)
-		startGroupWork(t, joinGroup(t, c), func(context.Context, []*client.Record) error {
-			time.Sleep(25 * time.Second)
-			return nil
+		p := producer(t, c)
+		callFor := func(duration string) { require.NoError(t, p.Async(message(duration), nil)) }
+		callFor("50s")
+		startGroupWork(t, joinGroup(t, c), func(_ context.Context, records []*client.Record) error {
+			took, err := time.ParseDuration(string(records[0].Value))
+			time.Sleep(took)
+			return err
 		})
-		testenv.Sleep(20 * time.Second)
+		testenv.Sleep(30 * time.Second)
+		require.Empty(t, diagnose().Failing, "the handler's usual time is not known yet")
+		testenv.Sleep(15 * time.Second)
 		host, err := os.Hostname()
 		require.NoError(t, err)
 		stuck := diagnose()
@@ -234,8 +300,14 @@ func TestGroupDiagnosisNamesAStuckCallAndItsProcess(t *testing.T) {
 
 		testenv.Sleep(6 * time.Second)
 		require.Empty(t, diagnose().Failing)
-		share(t, c, 1, 1)
-		testenv.Sleep(20 * time.Second)
+		callFor("50s")
+		testenv.Sleep(45 * time.Second)
 		require.Empty(t, diagnose().Failing, "this handler is always slow")
+
+		callFor("0s")
+		testenv.Sleep(10 * time.Second)
+		callFor("25s")
+		testenv.Sleep(20 * time.Second)
+		require.Contains(t, diagnose().Diagnosis, "t/0@3", "the handler was fast before")
 	})
 }

@@ -2,7 +2,6 @@ package group
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/concurrent"
@@ -13,10 +12,18 @@ import (
 // the request was sent and ends a little before the session. Without a lease, the member keeps its claims but hands out
 // no records, and the running call is cancelled.
 
-var (
-	errLeaseOver   = fencedBy(errors.New("the broker has not answered the member's heartbeats in time"))
-	errHandoffOver = fencedBy(errors.New("another member has waited too long for the partition"))
+const (
+	errLeaseOver   possibleLoss = "the broker has not answered the member's heartbeats in time"
+	errHandoffOver possibleLoss = "another member has waited too long for the partition"
 )
+
+// possibleLoss is why a member has ended a call by its own clock. It matches ErrFenced, but leaves out its text, because
+// no other member may have taken over.
+type possibleLoss string
+
+func (e possibleLoss) Error() string { return "client: the partition may move, because " + string(e) }
+
+func (possibleLoss) Unwrap() error { return ErrFenced }
 
 // leaseLength returns how long an accepted request lets the member work. A new coordinator knows only the default
 // session of the members that have not reached it yet, so a longer one does not count. The last sixth allows for a former

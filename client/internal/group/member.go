@@ -72,7 +72,7 @@ type Member struct {
 	times       protocol.GroupPush
 	heartbeatAt int64                  // next heartbeat
 	topics      map[string]memberTopic // by name
-	leaveSent   bool                   // GROUP_LEAVE was sent
+	leaveSent   bool                   // leaveGroup has done its part
 	progressAt  int64                  // when the loop last made progress or had no batch
 
 	// owned by the loop
@@ -545,8 +545,9 @@ func (m *Member) checkStuck(now int64) {
 	}
 }
 
-// leaveGroup sends GROUP_LEAVE once the loop has ended and its commits are answered. A static member sends nothing, so
-// that its partitions are kept for its return.
+// leaveGroup sends GROUP_LEAVE once the loop has ended and its commits are answered. A static member stays in the
+// group, so that its partitions are kept for its return. If it has a lease, it joins again without one, or its successor
+// would wait for the lease to end.
 func (m *Member) leaveGroup() {
 	m.mu.Lock()
 	ready := m.leaving && !m.leaveSent && len(m.claims) == 0 && m.dirty.Len() == 0 && m.commitsInFlight == 0
@@ -555,22 +556,28 @@ func (m *Member) leaveGroup() {
 		return
 	}
 	m.leaveSent = true
-	markLeft := func() {
-		m.mu.Lock()
-		m.left = true
-		m.mu.Unlock()
-		concurrent.Wake(m.wake)
-	}
 	if m.cfg.Instance != "" {
-		markLeft()
+		if m.cfg.hasHandler && m.joined && !m.conn.Leaving() {
+			m.join()
+		} else {
+			m.markLeft()
+		}
 		return
 	}
 	k := &wire.Call{Then: func(k *wire.Call) {
 		if k.Err != nil {
 			m.peer.Log.Debug("group leave", "group", m.cfg.Group, "err", k.Err)
 		}
-		markLeft()
+		m.markLeft()
 	}}
 	leave := protocol.GroupReleased{Member: m.id}
 	m.conn.Start(k, protocol.OpGroupLeave, 0, m.cfg.Group, leave.AppendTo(nil))
+}
+
+// markLeft lets run return.
+func (m *Member) markLeft() {
+	m.mu.Lock()
+	m.left = true
+	m.mu.Unlock()
+	concurrent.Wake(m.wake)
 }

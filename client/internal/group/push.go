@@ -28,7 +28,7 @@ func (m *Member) join() {
 	if m.everJoined {
 		msg.Flags |= protocol.GroupReturns
 	}
-	details := kafkawire.GroupDetails{Client: msg.Client, Skips: m.cfg.From.Kind != protocol.PositionStart, Lease: m.cfg.hasHandler}
+	details := kafkawire.GroupDetails{Client: msg.Client, Skips: m.cfg.From.Kind != protocol.PositionStart, Lease: m.cfg.hasHandler && !m.leaveSent}
 	if details.Skips || details.Lease {
 		_ = details.AddTo(&msg) // a string and flags can always be encoded
 	}
@@ -135,8 +135,14 @@ func (m *Member) handleHeartbeat(k *wire.Call, leaseEnd int64) {
 //
 // Errors: those that end the member.
 func (m *Member) handleJoinResponse(p *wire.Piece) error {
-	// Ignore responses to an earlier JOIN, and all responses once the member has sent GROUP_LEAVE.
-	if p.Join != m.joins || m.leaveSent {
+	// Ignore responses to an earlier JOIN, and all responses once the member has asked to leave.
+	if p.Join != m.joins {
+		return nil
+	}
+	if m.leaveSent {
+		if m.cfg.Instance != "" { // it answers the JOIN of leaveGroup
+			m.markLeft()
+		}
 		return nil
 	}
 	if p.Err != nil {

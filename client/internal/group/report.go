@@ -14,10 +14,12 @@ import (
 
 // This file tells the coordinator what holds up a member of Work: records that fail, and a call that does not return.
 
-// A call is stuck once it has run for stuckAfter, and for stuckFactor times as long as the last one that succeeded.
+// A call is stuck once it has run for stuckAfter, and for stuckFactor times as long as the last one that succeeded. Until
+// one has, it gets firstStuckAfter, which is how long the broker lets any group go without a commit.
 const (
-	stuckAfter  = 15 * time.Second
-	stuckFactor = 3
+	stuckAfter      = 15 * time.Second
+	stuckFactor     = 3
+	firstStuckAfter = 40 * time.Second
 )
 
 // runningCall is the call of the handler that has not returned yet. The zero value means none.
@@ -26,10 +28,6 @@ type runningCall struct {
 	offset  uint64
 	since   int64
 	stuckAt int64
-}
-
-func newRunningCall(c *claim, offset uint64, now int64, lastTook time.Duration) runningCall {
-	return runningCall{claim: c, offset: offset, since: now, stuckAt: now + int64(max(stuckAfter, stuckFactor*lastTook))}
 }
 
 func (r *runningCall) stuck(now int64) bool { return r.claim != nil && now >= r.stuckAt }

@@ -87,7 +87,7 @@ type worker struct {
 	passedOver  bool          // the last shared call has left out a claim in favor of quieter ones
 	behind      bool          // one of ready has more records than have arrived, or than the last call could take
 	spacedUntil int64         // see callSpacing
-	lastTook    time.Duration // the last call that succeeded
+	stuckAfter  time.Duration // of the next call
 	ready       []*claim      // those with something to take, the longest unserved first
 	collection  collection
 
@@ -121,7 +121,7 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, work WorkConfig, en
 	defer drain.Stop()
 	defer context.AfterFunc(ctx, func() { drain.Reset(drainTimeout) })()
 
-	w := &worker{m: m, cfg: work, base: base, running: ctx, shared: newPacer(), retries: newPacer()}
+	w := &worker{m: m, cfg: work, base: base, running: ctx, shared: newPacer(), retries: newPacer(), stuckAfter: firstStuckAfter}
 	w.size.limit = firstCallRecords
 	defer w.endCall() // also if the handler ends the goroutine
 	for ctx.Err() == nil {
@@ -170,9 +170,10 @@ func (w *worker) run(ctx context.Context) {
 	_, letterRefused := errors.AsType[*letterError](cause)
 	switch {
 	case err == nil:
-		w.lastTook = time.Duration(m.now() - began)
-		w.size.adapt(len(w.records), w.lastTook, m.cfg.Hold)
-		w.spacedUntil = began + int64(min(spacingPerCall*w.lastTook, callSpacing))
+		took := time.Duration(m.now() - began)
+		w.size.adapt(len(w.records), took, m.cfg.Hold)
+		w.spacedUntil = began + int64(min(spacingPerCall*took, callSpacing))
+		w.stuckAfter = max(stuckAfter, stuckFactor*took)
 		w.succeed()
 	case w.running.Err() != nil && errors.Is(err, w.running.Err()) && (cause == nil || letterRefused):
 		// The handler has used the context of Work, and the stop is no fault of the records.
@@ -219,11 +220,11 @@ func (w *worker) describeCall() *Call {
 // watch makes the loss of one of the call's claims cancel it, and lets the member report it if it is stuck. It returns
 // false if a claim is being given up already, or may be lost.
 func (w *worker) watch(cancel context.CancelCauseFunc) bool {
-	m, first := w.m, w.callParts[0]
+	m, first, now := w.m, w.callParts[0], w.m.now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.cancelCall = cancel
-	m.call = newRunningCall(first.batch.claim, first.offset, m.now(), w.lastTook)
+	m.call = runningCall{claim: first.batch.claim, offset: first.offset, since: now, stuckAt: now + int64(w.stuckAfter)}
 	return m.err == nil && m.leased() && !slices.ContainsFunc(w.callParts, func(s callPart) bool { return !s.batch.Held() })
 }
 
