@@ -286,6 +286,7 @@ func (g *Group) Released(now int64, r Released) ([]Event, error) {
 	for _, item := range r.Items {
 		p := g.find(item.Partition)
 		if p != nil && p.state.holds() && p.owner == m && p.epoch == item.Epoch {
+			p.lease = lease{}
 			g.setState(p, free)
 			g.advance(p, now)
 		}

@@ -129,9 +129,10 @@ func (g *Group) advance(p *partition, now int64) {
 	}
 }
 
-// noteLease is called before p is taken from an owner that has not released it. An OWNER record does not say whether its
+// noteLease is called before p is taken from its owner. An OWNER record does not say whether its
 // member has a lease, so a restored one is assumed to.
 func (g *Group) noteLease(p *partition) {
+	p.lease = lease{}
 	if m := p.owner; m.lease || m.restored {
 		p.lease = lease{m.id, m.heard + min(g.sessionTimeout(m), g.c.Session)}
 	}
