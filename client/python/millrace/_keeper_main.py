@@ -33,12 +33,13 @@ class Row(NamedTuple):
     until: float  # after which it is no longer extended; 0 in a free row
     due: float  # when the worker is late with its extension
     visibility: float  # 0 in a row that was never used
+    busy_until: float  # when its handler times out; after the handler, when one that began then would
     running: bool  # its handler has not ended
     reclaim: bool
     receipt: bytes
 
 
-ROW = struct.Struct("=ddd??102p")
+ROW = struct.Struct("=dddd??102p")
 UNTIL = struct.Struct("=d")  # the start of a row
 
 
@@ -87,6 +88,16 @@ def _rows(table: mmap.mmap) -> Iterator[Row]:
         yield row
 
 
+def _may_return(rows: list[Row], now: float) -> bool:
+    """Once all handlers have outlasted their timeouts, the outcomes of other jobs may never be sent.
+
+    If none runs, other code has the GIL, such as another queue's handler. It gets one timeout too.
+    """
+    used = [row for row in rows if row.until]
+    running = [row for row in used if row.running]
+    return any(now < row.busy_until for row in running or used)
+
+
 def _is_stopped(pid: int) -> bool:
     """A worker that a signal or a debugger has stopped is not busy, and other workers should get its jobs."""
     try:
@@ -118,9 +129,7 @@ def main() -> None:
         rows = list(_rows(table))
         now = time.monotonic()
         late = [row for row in rows if row.due <= now < row.until]
-        # Once all handlers have outlasted their timeouts, the outcomes of other jobs may never be sent.
-        is_busy = any(row.running and now < row.until for row in rows)
-        if late and is_busy and not _is_stopped(settings["worker"]):
+        if late and _may_return(rows, now) and not _is_stopped(settings["worker"]):
             extender = extender or _Extender(settings)
             extender.extend(late)
         time.sleep(min(MAX_PAUSE, min((row.visibility for row in rows), default=1) / 10))

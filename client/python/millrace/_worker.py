@@ -331,12 +331,14 @@ class Worker:
         """Is called whenever the times of a lease have changed."""
         if not self._keeper:
             return
-        until = lease.keep_until
-        if not lease.decided:  # a handler that outlasts its timeout loses its job, although nothing can stop it
-            until = min(until, (lease.run.started or time.monotonic()) + lease.timeout)
+        since = lease.decided_at if lease.decided else (lease.run.started or time.monotonic())
+        busy_until = min(lease.keep_until, since + lease.timeout)
+        # A handler that outlasts its timeout loses its job, although nothing can stop it.
+        until = lease.keep_until if lease.decided else busy_until
         if until and (lease in self._running or lease in self._unsettled):
             due = lease.renewed_at + lease.visibility / 2
-            row = Row(until, due, lease.visibility, not lease.decided, lease.reclaim, lease.receipt.encode())
+            running = not lease.decided
+            row = Row(until, due, lease.visibility, busy_until, running, lease.reclaim, lease.receipt.encode())
             self._keeper.note(lease, row)
         else:
             self._keeper.forget(lease)

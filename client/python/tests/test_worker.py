@@ -421,6 +421,17 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
             self.client.work(self.topic, "q", handler, stop=self.stop, concurrency=2, timeout=0.5)
         self.assertIn("lease lost", self.client.status(self.topic, "q", self.job).error or "")
 
+    def test_gil_held_outside_the_worker_keeps_a_finished_job(self) -> None:
+        def blocked(transport: Any, path: str, items: list[Item], *rest: Any) -> object:
+            if not self.stop.is_set():
+                self.hold_the_gil(10)(None)  # as another queue's handler would
+            return settle(transport, path, items, *rest)
+
+        self.client.ensure_queue(self.topic, "q", visibility=8)
+        with mock.patch("millrace._worker.settle", blocked):
+            self.client.work(self.topic, "q", lambda _: None, stop=self.stop)
+        self.assertEqual(self.state(), ("acked", 1))
+
     def test_worker_that_runs_another_program_keeps_no_lease(self) -> None:
         self.client.ensure_queue(self.topic, "q", visibility=2)
         successor = f"from millrace import *; Client().wait({self.topic!r}, 'q', {self.job!r}, timeout=30)"

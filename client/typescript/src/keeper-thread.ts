@@ -12,6 +12,8 @@ export interface Row {
   due: number;
   /** 0 in a row that was never used. */
   visibilityMs: number;
+  /** When its handler times out. If that does not run, when one that began at the row's last change would. */
+  busyUntil: number;
   /** Its handler has started, and has no outcome yet. */
   running: boolean;
   reclaim: boolean;
@@ -53,6 +55,7 @@ export async function keepLeases(): Promise<void> {
         until: bytes.readDoubleLE(at + layout.until),
         due: bytes.readDoubleLE(at + layout.due),
         visibilityMs,
+        busyUntil: bytes.readDoubleLE(at + layout.busyUntil),
         running: bytes[at + layout.running] === 1,
         reclaim: bytes[at + layout.reclaim] === 1,
         receipt: bytes.toString('latin1', at + layout.receipt, receiptEnd),
@@ -88,10 +91,12 @@ export async function keepLeases(): Promise<void> {
     const visibilityMs = bytes.readDoubleLE(layout.visibilityMs); // the first row was used before the thread began
     await new Promise(resolve => setTimeout(resolve, Math.min(visibilityMs / 10, MAX_PAUSE_MS)));
     const time = now();
-    const kept = [...rows()].filter(({ until }) => time < until);
-    // Once all handlers have outlasted their timeouts, the other jobs may never be started or settled.
-    const isBusy = kept.some(({ running }) => running);
-    const late = isBusy ? kept.filter(({ due }) => due <= time) : [];
+    const used = [...rows()].filter(({ until }) => until > 0);
+    const running = used.filter(row => row.running);
+    // Once all handlers have outlasted their timeouts, the other jobs may never be started or settled. If none runs, other
+    // code blocks the event loop, such as another queue's handler. It gets one timeout too.
+    const mayReturn = (running.length > 0 ? running : used).some(({ busyUntil }) => time < busyUntil);
+    const late = mayReturn ? used.filter(({ due, until }) => due <= time && time < until) : [];
     dueAgain = new Map(late.map(({ receipt }) => [receipt, dueAgain.get(receipt) ?? time]));
     const unextended = late.filter(({ receipt }) => (dueAgain.get(receipt) ?? time) <= time);
     try {

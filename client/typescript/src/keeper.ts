@@ -8,7 +8,7 @@ import { Worker as Thread } from 'node:worker_threads';
 import type { Transport } from './http.js';
 import { keepLeases, type KeeperData, type Row } from './keeper-thread.js';
 
-const LAYOUT: KeeperData['layout'] = { rowBytes: 128, until: 0, due: 8, visibilityMs: 16, running: 24, reclaim: 25, receiptLength: 26, receipt: 27 };
+const LAYOUT: KeeperData['layout'] = { rowBytes: 136, until: 0, due: 8, visibilityMs: 16, busyUntil: 24, running: 32, reclaim: 33, receiptLength: 34, receipt: 35 };
 
 export class Keeper {
   readonly #table: Buffer<SharedArrayBuffer>;
@@ -35,6 +35,7 @@ export class Keeper {
     this.#table[at + LAYOUT.running] = Number(row.running);
     this.#table[at + LAYOUT.reclaim] = Number(row.reclaim);
     this.#table.writeDoubleLE(row.visibilityMs, at + LAYOUT.visibilityMs);
+    this.#table.writeDoubleLE(row.busyUntil, at + LAYOUT.busyUntil);
     this.#table.writeDoubleLE(row.due, at + LAYOUT.due);
     this.#table.writeDoubleLE(row.until, at + LAYOUT.until);
     if (!this.#started) this.#start();

@@ -243,8 +243,9 @@ export class Lease implements Holder {
     const timesOutAt = this.#settled ? undefined : this.#timesOutAt;
     const until = Math.min(this.keepUntil, timesOutAt ?? Infinity);
     const running = timesOutAt !== undefined;
+    const busyUntil = running ? until : performance.now() + (this.context.timeoutMs || Infinity);
     const { visibilityMs, reclaim, delivery: { receipt } } = this;
-    keeper?.note(this, { until, due: this.#confirmedAt + visibilityMs / 2, visibilityMs, running, reclaim, receipt });
+    keeper?.note(this, { until, due: this.#confirmedAt + visibilityMs / 2, visibilityMs, busyUntil, running, reclaim, receipt });
   }
 
   #startTimeout(ms: number): void {

@@ -323,6 +323,18 @@ await test('a handler that blocks beyond its timeout keeps no other lease', asyn
   assert.equal(exitCode, 0);
 });
 
+await test('a finished job keeps its lease while other code blocks the event loop', async () => {
+  await client.ensureQueue('finished', 'q', { visibility: 6000, max_attempts: 1 });
+  const job = await client.publish('finished', 'a');
+  const stop = new AbortController();
+  await client.work('finished', 'q', () => {
+    stop.abort();
+    // As another queue's handler would, after this one has returned and before its outcome is sent.
+    setImmediate(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 8000));
+  }, { signal: stop.signal });
+  assert.equal((await client.status('finished', 'q', job)).state, 'acked');
+});
+
 await test('a call is typed, needs no right to read, and ends with its caller', async () => {
   await client.ensureQueue('calls', 'q');
   const givenUp = new AbortController();
