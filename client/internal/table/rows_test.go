@@ -36,6 +36,18 @@ func TestRowsStayBoundedAsKeysComeAndGo(t *testing.T) {
 	require.Less(t, rows.count, 10_000)
 }
 
+func TestRowsForgetKeysThatHaveOnlyTombstones(t *testing.T) {
+	const keys = 100_000
+	rows := NewRows[[]byte](time.Now)
+	var rec wire.Record
+	for i := range keys {
+		rec.Key = strconv.AppendInt(rec.Key[:0], int64(i), 10)
+		applyRaw(rows, &rec)
+		rows = rows.Swept(true)
+	}
+	require.Less(t, rows.count, keys/2)
+}
+
 func TestRowsKeepDeletionsWhileAPartitionIsBehind(t *testing.T) {
 	rows := NewRows[[]byte](time.Now)
 	rec := wire.Record{Partition: 1}
