@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import json
+import math
 import os
 import re
 import signal
@@ -94,6 +95,12 @@ def start_redis(mode: str, data: Path) -> str:
     return f"redis://127.0.0.1:{port}"
 
 
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the CPU time that the host has taken from this machine, and all of its CPU time."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[-1], sum(ticks)
+
+
 class Side:
     """A running load script, and the rates of its turns."""
 
@@ -120,15 +127,27 @@ class Comparison:
         self.peers = peers  # by the appendfsync setting of their Redis
         self.targets: dict[Load, float] = {}  # least ratios to the peer with `always`
 
-    def round(self, number: int, seconds: float) -> None:
+    def round(self, number: int, args: argparse.Namespace) -> None:
         """Round 0 only warms up."""
         sides = [*self.ours.values(), *self.peers.values()]
         for load in self.loads:
             for side in reversed(sides) if number % 2 else sides:
-                self.before_turn()
-                rate = side.turn(load, seconds if number else seconds / 3)
                 if number:
-                    side.rates[load].append(rate)
+                    side.rates[load].append(self.undisturbed_turn(side, load, args))
+                else:
+                    self.before_turn()
+                    side.turn(load, args.seconds / 3)
+
+    def undisturbed_turn(self, side: Side, load: Load, args: argparse.Namespace) -> float:
+        """Repeats a turn by the rule of bench/peers/steal.go."""
+        for _ in range(args.attempts):
+            self.before_turn()
+            stolen_before, all_before = cpu_ticks()
+            rate = side.turn(load, args.seconds)
+            stolen_after, all_after = cpu_ticks()
+            if (stolen_after - stolen_before) / max(all_after - all_before, 1) < args.steal_limit:
+                return rate
+        sys.exit("the host took much of the CPU time in every attempt at a turn")
 
     def before_turn(self) -> None:
         pass
@@ -176,10 +195,10 @@ class StreamComparison(Comparison):
     def __init__(self, name: str, ours: Side, peer: str, theirs: Side) -> None:
         super().__init__([STREAM_LOAD], {name: ours}, peer, {"Kafka": theirs})
 
-    def round(self, number: int, seconds: float) -> None:
+    def round(self, number: int, args: argparse.Namespace) -> None:
         if number == 0:
-            self.peers["Kafka"].turn(STREAM_LOAD, KAFKA_WARM_UP_TURNS * seconds)
-        super().round(number, seconds)
+            self.peers["Kafka"].turn(STREAM_LOAD, KAFKA_WARM_UP_TURNS * args.seconds)
+        super().round(number, args)
 
     def before_turn(self) -> None:
         os.sync()  # or millrace's flushes would wait for the write-back of Kafka's files
@@ -263,7 +282,7 @@ def measure(args: argparse.Namespace) -> str:
         for number in range(args.turns + 1):
             began = time.monotonic()
             for comparison in stage:
-                comparison.round(number, args.seconds)
+                comparison.round(number, args)
             print(f"round {number} took {time.monotonic() - began:.0f} s", file=sys.stderr)
         comparisons += stage
     print("".join(c.verdicts() for c in comparisons), end="", file=sys.stderr)
@@ -280,6 +299,8 @@ def main() -> None:
     choice.add_argument("--only", choices=["flows", "python", "tasks", "typescript"])
     parser.add_argument("--turns", type=int, default=5, help="of each side")
     parser.add_argument("--seconds", type=float, default=0.4, help="of a turn")
+    parser.add_argument("--steal-limit", type=float, default=math.inf, help="the host's share that voids a turn")
+    parser.add_argument("--attempts", type=int, default=1, help="at a turn")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with cleanup:

@@ -17,8 +17,7 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * Runs Kafka's producer and consumer with their default settings, for load_java.go. Its argument is a file with one
- * value in each line. It reads one command from each line of its input, and answers with a number of messages.
+ * Runs Kafka's producer and consumer with their default settings, for load_external.go, which describes the protocol.
  */
 public class JavaClients {
     static final ExecutorService threads = Executors.newCachedThreadPool();
@@ -32,6 +31,7 @@ public class JavaClients {
         var answers = System.out;
         System.setOut(System.err); // Kafka's clients log there
         values = Files.readAllLines(Path.of(args[0])).stream().map(String::getBytes).toList();
+        answers.println(); // the clients have the version of the server
         var commands = new BufferedReader(new InputStreamReader(System.in));
         try {
             for (var line = commands.readLine(); line != null; line = commands.readLine()) {
@@ -51,7 +51,7 @@ public class JavaClients {
     static long run(String[] words) throws Exception {
         return switch (words[0]) {
             case "open" -> open(words[1], words[2], Integer.parseInt(words[3]), Integer.parseInt(words[4]));
-            case "write" -> write(Long.parseLong(words[1]), Integer.parseInt(words[2]), Boolean.parseBoolean(words[3]));
+            case "write" -> write(Long.parseLong(words[1]), Integer.parseInt(words[2]));
             case "read" -> read(Long.parseLong(words[1]));
             case "close" -> close();
             default -> throw new IllegalArgumentException(words[0]);
@@ -65,14 +65,14 @@ public class JavaClients {
         for (int i = 0; i < producers; i++) {
             senders.add(new Sender(i));
         }
-        return write(0, firstBatch, true);
+        return write(0, firstBatch);
     }
 
-    static long write(long micros, int batch, boolean waits) throws Exception {
+    static long write(long micros, int batch) throws Exception {
         long end = System.nanoTime() + 1000 * micros;
         var tasks = new ArrayList<Callable<Long>>();
         for (var sender : senders) {
-            tasks.add(() -> sender.sendUntil(end, batch, waits));
+            tasks.add(() -> sender.sendUntil(end, batch));
         }
         long sent = 0;
         for (var result : threads.invokeAll(tasks)) {
@@ -114,14 +114,11 @@ public class JavaClients {
             next = (long) number << 32;
         }
 
-        long sendUntil(long end, int batch, boolean waits) {
+        long sendUntil(long end, int batch) {
             long first = next;
             do {
                 for (int i = 0; i < batch; i++) {
                     send();
-                }
-                if (waits) {
-                    producer.flush();
                 }
             } while (System.nanoTime() < end);
             producer.flush();

@@ -40,7 +40,7 @@ func (r report) latencyChart() string {
 	var c chart
 	var all []float64
 	for _, m := range r {
-		if !m.load.latency || !m.sides[0].jvm || m.beside != nil {
+		if !m.load.latency || !m.sides[0].jvm {
 			continue
 		}
 		c.rows = append(c.rows, m)

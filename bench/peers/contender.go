@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"sync"
 	"time"
-
-	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
 // contender is one side of a running row.
@@ -20,9 +18,8 @@ type contender struct {
 	side     side
 	server   *server
 	driver   driver
-	link     *peer.DelayedLink // between the clients and the server; nil without a round trip
-	franz    franz             // for the loads that only Kafka clients have
-	java     *javaClients      // for the loads of Kafka's Java clients
+	link     *delayedLink     // between the clients and the server; nil without a round trip
+	external *externalClients // if the load has them
 	values   [][]byte
 	window   time.Duration // of a turn
 	readBack bool
@@ -31,17 +28,13 @@ type contender struct {
 
 	// CPU time of Kafka in the measured parts of this turn
 	compilerTime, jvmTime time.Duration
-	checkpoints           int // of millrace's journal in those parts
 
 	// set by openTopic
 	topic     string
 	producers []*producer
 	handled   int // messages that workers have finished
-	group     *shareGroup
 	audience  audience
-	totals    *totals
-	bulk      *contender // the neighbor of a quiet topic
-	bulkRate  float64    // messages per second that it reached in the last turn
+	live      *contender // the steady load beside a backlog
 	closers   []func(context.Context) error
 }
 
@@ -65,7 +58,7 @@ func events(size int) [][]byte {
 func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.nodes)*patience+20*c.window)
 	defer cancel()
-	c.compilerTime, c.jvmTime, c.checkpoints = 0, 0, 0
+	c.compilerTime, c.jvmTime = 0, 0
 	if c.topic == "" {
 		if err := c.openTopic(ctx); err != nil {
 			return t, fmt.Errorf("preparing the topic: %w", err)
@@ -74,15 +67,19 @@ func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 	if err := c.prepareMachine(); err != nil {
 		return t, err
 	}
-	if t, err = c.load.turn(c, ctx); err != nil {
+	stolen, err := stolenDuring(func() (err error) {
+		t, err = c.load.turn(c, ctx)
+		return err
+	})
+	if err != nil {
 		return t, err
 	}
+	t.Stolen = stolen
 	if c.load.topicPerTurn {
 		if err := errors.Join(c.checkCount(ctx), c.closeTopic(ctx)); err != nil {
 			return t, err
 		}
 	}
-	t.Checkpoints = c.checkpoints
 	t.Compiling = float64(c.compilerTime) / float64(max(c.jvmTime, 1))
 	brokers, gateways, err := c.server.usage()
 	t.BrokerPeak, t.GatewayPeak = brokers.RSSPeak, gateways.RSSPeak
@@ -122,11 +119,11 @@ func (c *contender) setWindow(window time.Duration) {
 	c.window = window
 }
 
-// neighbor returns a contender with the same server and client library. Its topic, once opened, is closed with c's.
+// neighbor returns a contender with the same server, client library and values. Its topic, once opened, is closed with c's.
 func (c *contender) neighbor(w workload) *contender {
-	n := &contender{workload: w, side: c.side, server: c.server, values: events(w.size), window: c.window, prepare: c.prepare}
-	if _, ok := c.driver.(franz); ok {
-		n.useFranz(c.franz.fsync)
+	n := &contender{workload: w, side: c.side, server: c.server, values: c.values, window: c.window, prepare: c.prepare}
+	if f, ok := c.driver.(franz); ok {
+		n.useFranz(f.fsync)
 	} else {
 		n.driver = native{c.server.native, w}
 	}
@@ -172,12 +169,9 @@ func (c *contender) closeTopic(ctx context.Context) error {
 	for _, p := range c.producers {
 		p.close()
 	}
-	if c.group != nil {
-		c.group.close()
-	}
 	topic := c.topic
-	c.topic, c.producers, c.group, c.handled = "", nil, nil, 0
-	c.closers, c.bulk, c.audience = nil, nil, nil
+	c.topic, c.producers, c.handled = "", nil, 0
+	c.closers, c.live, c.audience = nil, nil, nil
 	return errors.Join(err, c.removeTopic(ctx, topic))
 }
 
@@ -210,7 +204,7 @@ func (c *contender) nextMessage(i int) (key, value []byte) {
 	switch {
 	case c.keys > 0:
 		key = strconv.AppendInt(nil, int64(p.sent%c.keys), 36)
-	case c.partitions > 1 && !c.wholeBatches:
+	case c.partitions > 1:
 		key = strconv.AppendInt(nil, int64(i)<<32+int64(p.sent), 36)
 	}
 	return key, c.values[p.sent%len(c.values)]
@@ -246,7 +240,7 @@ func (c *contender) checkCount(ctx context.Context) error {
 }
 
 // timed measures work, which returns its number of messages.
-func (c *contender) timed(ctx context.Context, work func() (int, error)) (Speed, error) {
+func (c *contender) timed(work func() (int, error)) (Speed, error) {
 	if c.side.jvm {
 		compilerBefore, allBefore := threadTimes(c.server.brokers)
 		defer func() {
@@ -254,10 +248,6 @@ func (c *contender) timed(ctx context.Context, work func() (int, error)) (Speed,
 			c.compilerTime += compiler - compilerBefore
 			c.jvmTime += all - allBefore
 		}()
-	}
-	checkpointsBefore, err := c.server.checkpoints(ctx)
-	if err != nil {
-		return Speed{}, err
 	}
 	before, err := c.server.cpu()
 	if err != nil {
@@ -270,11 +260,6 @@ func (c *contender) timed(ctx context.Context, work func() (int, error)) (Speed,
 	}
 	elapsed := time.Since(began)
 	after, err := c.server.cpu()
-	if err != nil {
-		return Speed{}, err
-	}
-	checkpoints, err := c.server.checkpoints(ctx)
-	c.checkpoints += checkpoints - checkpointsBefore
 	return Speed{Rate: float64(n) / elapsed.Seconds(), CPU: float64((after - before).Microseconds()) / float64(n)}, err
 }
 

@@ -50,9 +50,6 @@ func (f franz) create(ctx context.Context, topic string) error {
 	if f.fsync {
 		t.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "flush.messages", Value: new("1")}}
 	}
-	if f.workload.compacted {
-		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: "cleanup.policy", Value: new("compact")})
-	}
 	request := kmsg.NewPtrCreateTopicsRequest()
 	request.Topics = append(request.Topics, t)
 	response, err := ask(ctx, f, request.RequestWith)
@@ -82,9 +79,6 @@ func (f franz) producer(_ context.Context, topic string, index int) (*producer, 
 		linger = 0
 	}
 	options := []kgo.Opt{kgo.ProducerBatchCompression(codec), kgo.ProducerLinger(linger)}
-	if f.workload.smallBatches {
-		options = append(options, kgo.ProducerBatchMaxBytes(16<<10))
-	}
 	if f.workload.transactional {
 		options = append(options, transactionalID(topic, index))
 	}
@@ -133,10 +127,6 @@ func (f franz) count(ctx context.Context, topic string) (n int, err error) {
 }
 
 func (f franz) read(ctx context.Context, topic string, n int, see func([]byte)) error {
-	return f.readRecords(ctx, topic, n, func(r *kgo.Record) { see(r.Value) })
-}
-
-func (f franz) readRecords(ctx context.Context, topic string, n int, see func(*kgo.Record)) error {
 	c, err := f.open(kgo.ConsumeTopics(topic))
 	if err != nil {
 		return err
@@ -147,7 +137,7 @@ func (f franz) readRecords(ctx context.Context, topic string, n int, see func(*k
 		if err := fetches.Err(); err != nil {
 			return err
 		}
-		fetches.EachRecord(see)
+		fetches.EachRecord(func(r *kgo.Record) { see(r.Value) })
 		n -= fetches.NumRecords()
 	}
 	return nil

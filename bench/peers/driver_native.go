@@ -39,18 +39,11 @@ func (m native) with(ctx context.Context, f func(*client.Client) error) error {
 
 func (m native) create(ctx context.Context, topic string) error {
 	options := []client.TopicOption{client.TopicPartitions(m.workload.partitions), client.TopicReplicas(m.workload.nodes)}
-	options = append(options, m.workload.topicOptions...)
 	if m.workload.lz4 {
 		options = append(options, client.TopicCompression(protocol.CompressionLZ4))
 	}
 	if m.workload.deflate {
 		options = append(options, client.TopicCompress(true))
-	}
-	if m.workload.compacted {
-		options = append(options, client.TopicCleanup(protocol.CleanupCompact))
-	}
-	if m.workload.written {
-		options = append(options, client.TopicDurability(protocol.LevelWritten))
 	}
 	return m.with(ctx, func(c *client.Client) error {
 		_, err := c.EnsureTopic(ctx, topic, options...)
@@ -62,7 +55,7 @@ func (m native) remove(ctx context.Context, topic string) error {
 	return m.with(ctx, func(c *client.Client) error { return c.DeleteTopic(ctx, topic) })
 }
 
-func (m native) producer(ctx context.Context, topic string, number int) (*producer, error) {
+func (m native) producer(ctx context.Context, topic string, _ int) (*producer, error) {
 	c, err := m.open(ctx)
 	if err != nil {
 		return nil, err
@@ -72,33 +65,11 @@ func (m native) producer(ctx context.Context, topic string, number int) (*produc
 		return nil, cmp.Or(err, c.Close())
 	}
 	p := &producer{wait: sender.Flush, close: func() { c.Close() }} // flush has reported any failure
-	if m.workload.wholeBatches {
-		sendWholeBatches(p, sender, topic, uint32(number%m.workload.partitions))
-		return p, nil
-	}
 	done := func(_ client.Ack, err error) { p.failed.set(err) }
 	p.send = func(_ context.Context, key, value []byte) {
 		p.failed.set(sender.Async(client.Message{Topic: topic, Key: key, Value: value}, done))
 	}
 	return p, nil
-}
-
-// sendWholeBatches makes p collect messages, and send them as one batch when it waits.
-func sendWholeBatches(p *producer, sender *client.Producer, topic string, partition uint32) {
-	var batch client.Batch
-	empty := true
-	p.send = func(_ context.Context, _, value []byte) {
-		empty = false
-		p.failed.set(batch.Add(nil, value))
-	}
-	p.wait = func(ctx context.Context) error {
-		if empty {
-			return nil
-		}
-		empty = true
-		_, err := sender.SendBatch(ctx, topic, partition, &batch)
-		return err
-	}
 }
 
 func (m native) work(ctx context.Context, topic string, clients int, handle func()) error {
@@ -133,7 +104,7 @@ func (m native) count(ctx context.Context, topic string) (n int, err error) {
 
 func (m native) read(ctx context.Context, topic string, n int, see func([]byte)) error {
 	return m.with(ctx, func(c *client.Client) error {
-		for r, err := range c.Read(ctx, topic, client.MaxRecords(uint64(n)), client.ReuseBuffers()) {
+		for r, err := range c.Read(ctx, topic, client.MaxRecords(uint64(n))) {
 			if err != nil {
 				return err
 			}

@@ -2,33 +2,35 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"strconv"
 
 	natsclient "github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/synadia-io/orbit.go/jetstreamext"
 
+	"github.com/millrace-mq/millrace/bench/peers/peer"
 	"github.com/millrace-mq/millrace/test/testenv/freeport"
 )
 
-// subjects drives JetStream with a stream for each topic, and a subject for each type of event.
+// subjects drives JetStream with a stream for each topic.
 type subjects struct {
-	addr  string
-	batch int
+	addr string
+	fast bool // producers use fast batch publishing, and not an acknowledgement for each message
 }
 
-func (r *run) openSubjects(ctx context.Context, c *contender) error {
-	addr, err := r.startNATS(ctx, c)
-	c.driver = subjects{addr: addr, batch: c.batch}
-	return err
+func openJetStream(fast bool) func(*run, context.Context, *contender) error {
+	return func(r *run, ctx context.Context, c *contender) error {
+		addr, err := r.startNATS(ctx, c)
+		c.driver = subjects{addr: addr, fast: fast}
+		return err
+	}
 }
 
 // startNATS starts NATS with its defaults, with which JetStream acknowledges before fsync.
 func (r *run) startNATS(ctx context.Context, c *contender) (addr string, err error) {
-	m := maker("nats")
-	if m.Missing() {
-		return "", fmt.Errorf("%s is not installed: run .ci/tools bench", m.Binary)
+	version, err := installedVersion(peer.NATS)
+	if err != nil {
+		return "", err
 	}
 	const host = "127.0.0.1"
 	port, err := freeport.Next(host)
@@ -37,12 +39,12 @@ func (r *run) startNATS(ctx context.Context, c *contender) (addr string, err err
 	}
 	addr = host + ":" + strconv.Itoa(port)
 	c.server, err = startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
-		pid, err := s.launch("nats", m.Binary, "--jetstream", "--store_dir", "data", "--addr", host, "--port", strconv.Itoa(port))
+		pid, err := s.launch("nats", "nats-server", "--jetstream", "--store_dir", "data", "--addr", host, "--port", strconv.Itoa(port))
 		if err != nil {
 			return err
 		}
 		s.brokers = []int{pid}
-		s.versions = []string{m.Version()}
+		s.versions = []string{version}
 		return s.retry(ctx, func() error {
 			return subjects{addr: addr}.with(func(jetstream.JetStream) error { return nil })
 		})
@@ -65,7 +67,8 @@ func (d subjects) with(f func(jetstream.JetStream) error) error {
 
 func (d subjects) create(ctx context.Context, topic string) error {
 	return d.with(func(js jetstream.JetStream) error {
-		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: topic, Subjects: []string{topic + ".*"}, Storage: jetstream.FileStorage})
+		config := jetstream.StreamConfig{Name: topic, Subjects: []string{topic}, Storage: jetstream.FileStorage, AllowBatchPublish: d.fast}
+		_, err := js.CreateStream(ctx, config)
 		return err
 	})
 }
@@ -86,13 +89,42 @@ func (d subjects) producer(_ context.Context, topic string, _ int) (*producer, e
 		conn.Close()
 		return nil, err
 	}
-	subject := topic + ".event"
+	if d.fast {
+		publishFast(p, js, topic)
+		return p, nil
+	}
 	p.send = func(_ context.Context, _, value []byte) {
-		_, err := js.PublishAsync(subject, value, jetstream.WithStallWait(patience))
+		_, err := js.PublishAsync(topic, value, jetstream.WithStallWait(patience))
 		p.failed.set(err)
 	}
 	p.wait = func(ctx context.Context) error { return awaitClosed(ctx, js.PublishAsyncComplete()) }
 	return p, nil
+}
+
+// fastFlow lets 4,000 messages wait for their acknowledgement, as PublishAsync does. The default is 200.
+var fastFlow = jetstreamext.FastPublishFlowControl{Flow: 1000, MaxOutstandingAcks: 4, AckTimeout: patience}
+
+// publishFast makes p send the messages between two waits as one fast batch.
+func publishFast(p *producer, js jetstream.JetStream, subject string) {
+	var batch jetstreamext.FastPublisher
+	p.send = func(_ context.Context, _, value []byte) {
+		var err error
+		if batch == nil {
+			batch, err = jetstreamext.NewFastPublisher(js, fastFlow, jetstreamext.WithFastPublisherErrorHandler(p.failed.set))
+		}
+		if err == nil {
+			_, err = batch.Add(subject, value)
+		}
+		p.failed.set(err)
+	}
+	p.wait = func(ctx context.Context) error {
+		if batch == nil {
+			return nil
+		}
+		_, err := batch.Close(ctx)
+		batch = nil
+		return err
+	}
 }
 
 func awaitClosed(ctx context.Context, done <-chan struct{}) error {
@@ -150,6 +182,7 @@ func firstValues(n int, see func([]byte)) (func([]byte), <-chan struct{}) {
 
 // core drives NATS without JetStream, which stores nothing and acknowledges nothing.
 type core struct {
+	topicless
 	addr  string
 	ready chan struct{}
 }
@@ -159,12 +192,6 @@ func (r *run) openCore(ctx context.Context, c *contender) error {
 	c.driver = core{addr: addr, ready: make(chan struct{}, 1)}
 	return err
 }
-
-func (core) create(context.Context, string) error { return nil }
-
-func (core) remove(context.Context, string) error { return nil }
-
-func (core) count(context.Context, string) (int, error) { return 0, errors.ErrUnsupported }
 
 func (d core) subscribed() <-chan struct{} { return d.ready }
 

@@ -14,14 +14,10 @@ type web struct {
 	queue peer.WebQueue // without its topic
 }
 
-func newHTTPClient() *http.Client {
-	return &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
-}
-
 func openWeb(viaSQS bool) func(*run, context.Context, *contender) error {
 	return func(r *run, ctx context.Context, c *contender) (err error) {
 		c.withAPI = !viaSQS
-		queue := peer.WebQueue{HTTP: newHTTPClient()}
+		queue := peer.WebQueue{HTTP: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
 		c.server, err = startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
 			s.useBuild(c.side.programs)
 			if err := r.startNodes(ctx, s, c.workload); err != nil || !viaSQS {
@@ -67,10 +63,7 @@ func (w web) producer(ctx context.Context, topic string, number int) (*producer,
 	return p, nil
 }
 
-// work gives each client four connections that take ten jobs at a time, unless the workload has single jobs.
+// work gives each client four connections that take ten jobs at a time.
 func (w web) work(ctx context.Context, topic string, clients int, handle func()) error {
-	if w.workload.singleJobs {
-		return w.queueOf(topic).Work(ctx, clients, 1, handle)
-	}
 	return w.queueOf(topic).Work(ctx, 4*clients, 10, handle)
 }

@@ -61,15 +61,11 @@ var kafkaSettings = []string{
 	"transaction.state.log.min.isr=1",
 	"offsets.topic.replication.factor=1",
 	"offsets.topic.num.partitions=1",
-	"share.coordinator.state.topic.replication.factor=1",
-	"share.coordinator.state.topic.min.isr=1",
 	// These shorten the waits between turns.
 	"auto.create.topics.enable=false",
 	"log.segment.delete.delay.ms=50",
 	"log.initial.task.delay.ms=100",
 	"group.initial.rebalance.delay.ms=0",
-	"group.share.min.heartbeat.interval.ms=1000",
-	"group.share.heartbeat.interval.ms=1000",
 	"replica.fetch.backoff.ms=50",
 }
 

@@ -15,11 +15,11 @@ import (
 type load struct {
 	connect      func(*contender, context.Context) error // runs untimed, after a topic was created
 	turn         func(*contender, context.Context) (Turn, error)
-	waits        bool   // a producer waits for the acknowledgements after each step
-	topicPerTurn bool   // for loads that write much
-	latency      bool   // a turn measures latency at a given rate
-	java         bool   // Kafka's Java clients do the work
-	fault        *fault // if set, a turn measures a gap instead of a rate
+	waits        bool     // a producer waits for the acknowledgements after each step
+	topicPerTurn bool     // for loads that write much
+	latency      bool     // a turn measures latency at a given rate
+	clients      launcher // if set, the clients are in a process that it starts
+	fault        *fault   // if set, a turn measures a gap instead of a rate
 }
 
 var (
@@ -27,7 +27,6 @@ var (
 	waiting       = &load{connect: (*contender).connectProducers, turn: (*contender).writeAndRead, waits: true}
 	waitingInBulk = &load{connect: (*contender).connectProducers, turn: (*contender).writeAndRead, waits: true, topicPerTurn: true}
 	echoing       = &load{connect: (*contender).connectProducers, turn: (*contender).echo}
-	rereading     = &load{connect: (*contender).fillForReading, turn: (*contender).reread}
 	working       = &load{connect: (*contender).connectProducer, turn: (*contender).work}
 )
 
@@ -70,11 +69,11 @@ func (c *contender) write(ctx context.Context) (int, error) {
 }
 
 func (c *contender) writeAndRead(ctx context.Context) (t Turn, err error) {
-	t.Load, err = c.timed(ctx, func() (int, error) { return c.write(ctx) })
+	t.Load, err = c.timed(func() (int, error) { return c.write(ctx) })
 	if err != nil || !c.readBack {
 		return t, err
 	}
-	t.Read, err = c.timed(ctx, func() (int, error) { return c.readAgain(ctx, c.readAll) })
+	t.Read, err = c.timed(func() (int, error) { return c.readAgain(ctx, c.readAll) })
 	if err != nil || c.nodes > 1 || c.roundTrip > 0 || c.load.waits { // other rows show the stored bytes
 		return t, err
 	}
@@ -124,7 +123,7 @@ func (c *contender) echo(ctx context.Context) (t Turn, err error) {
 			return t, err
 		}
 	}
-	t.Load, err = c.timed(ctx, func() (int, error) {
+	t.Load, err = c.timed(func() (int, error) {
 		err := c.repeat(time.Now(), func() error {
 			c.send(ctx, 0, 1)
 			if err := c.producers[0].flush(ctx); err != nil {
@@ -155,26 +154,6 @@ func (c *contender) fill(ctx context.Context) (int, error) {
 	return backlog, nil
 }
 
-func (c *contender) fillForReading(ctx context.Context) error {
-	if err := c.connectProducer(ctx); err != nil {
-		return err
-	}
-	_, err := c.fill(ctx)
-	return err
-}
-
-// reread reads the whole topic until the turn is over.
-func (c *contender) reread(ctx context.Context) (t Turn, err error) {
-	t.Load, err = c.timed(ctx, func() (n int, err error) {
-		err = c.repeat(time.Now(), func() error {
-			n += c.sent()
-			return c.readAll(ctx)
-		})
-		return n, err
-	})
-	return t, err
-}
-
 // readAll reads the topic, and checks that it has the bytes that were sent.
 func (c *contender) readAll(ctx context.Context) error {
 	n, bytes := c.sent(), 0
@@ -197,7 +176,7 @@ func (c *contender) work(ctx context.Context) (t Turn, err error) {
 	if err != nil {
 		return t, err
 	}
-	t.Load, err = c.timed(ctx, func() (int, error) {
+	t.Load, err = c.timed(func() (int, error) {
 		running, stop := context.WithCancel(ctx)
 		defer stop()
 		var handled atomic.Int64

@@ -15,7 +15,6 @@ var selecting = &load{connect: (*contender).storeEvents, turn: (*contender).sele
 type selection struct {
 	events   int  // for each second of the table's turn; a turn lasts until they are handled
 	types    int  // equally frequent
-	live     bool // they are published during the measurement, and not before it
 	ownTopic bool // only the wanted events are published, and the queue has no filter
 }
 
@@ -62,9 +61,6 @@ func (c *contender) storeEvents(ctx context.Context) error {
 	if !ok {
 		return errNoFilters
 	}
-	if c.selection.live {
-		return nil
-	}
 	return s.publishEvents(ctx, c.topic, c.typedEvents)
 }
 
@@ -75,18 +71,11 @@ func (c *contender) selectEvents(ctx context.Context) (t Turn, err error) {
 		return t, errNoFilters
 	}
 	each := c.eventsOfEachType()
-	var tasks []func() error
-	if c.selection.live {
-		tasks = append(tasks, func() error { return s.publishEvents(ctx, c.topic, c.typedEvents) })
-	}
-	for i := range c.clients {
-		tasks = append(tasks, func() error { return s.workFilter(ctx, c.topic, eventType(i), each) })
-	}
-	t.Load, err = c.timed(ctx, func() (int, error) {
+	t.Load, err = c.timed(func() (int, error) {
 		if err := concurrently(c.clients, func(i int) error { return s.createFilter(ctx, c.topic, eventType(i)) }); err != nil {
 			return 0, err
 		}
-		return c.clients * each, concurrently(len(tasks), func(i int) error { return tasks[i]() })
+		return c.clients * each, concurrently(c.clients, func(i int) error { return s.workFilter(ctx, c.topic, eventType(i), each) })
 	})
 	return t, err
 }

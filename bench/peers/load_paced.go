@@ -8,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -47,6 +46,16 @@ func (a *arrivals) expect(n int) {
 	defer a.mu.Unlock()
 	a.expected = n
 	a.delays = slices.Grow(a.delays[:0], n)
+}
+
+// expectInAll names the number of messages afterwards, for a producer that began with expect(0).
+func (a *arrivals) expectInAll(n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.expected = n
+	if len(a.delays) == n {
+		a.complete <- struct{}{}
+	}
 }
 
 func (a *arrivals) see(value []byte) {
@@ -107,11 +116,8 @@ func (c *contender) connectPaced(ctx context.Context) error {
 		return err
 	}
 	epoch := time.Now()
-	read := func(ctx context.Context, see func([]byte)) error {
-		return c.driver.read(ctx, c.topic, math.MaxInt, see)
-	}
 	for range max(1, c.readers) {
-		if err := c.addReader(ctx, epoch, read); err != nil {
+		if err := c.addReader(ctx, epoch); err != nil {
 			return err
 		}
 	}
@@ -119,14 +125,15 @@ func (c *contender) connectPaced(ctx context.Context) error {
 }
 
 // addReader starts a consumer that runs until the topic is closed, and waits until it has read the stored messages.
-func (c *contender) addReader(ctx context.Context, epoch time.Time, read func(ctx context.Context, see func([]byte)) error) error {
+func (c *contender) addReader(ctx context.Context, epoch time.Time) error {
 	a := &arrivals{epoch: epoch, complete: make(chan struct{}, 1), ended: make(chan struct{})}
 	a.expect(c.sent())
 	c.audience = append(c.audience, a)
 	reading, stop := context.WithCancel(context.WithoutCancel(ctx))
+	topic := c.topic
 	go func() {
 		defer close(a.ended)
-		a.err = read(reading, a.see)
+		a.err = c.driver.read(reading, topic, math.MaxInt, a.see)
 	}()
 	c.onClose(func(context.Context) error {
 		stop()
@@ -141,7 +148,7 @@ func (c *contender) addReader(ctx context.Context, epoch time.Time, read func(ct
 
 // burst sends each batch when every consumer has the one before. It counts deliveries.
 func (c *contender) burst(ctx context.Context) (t Turn, err error) {
-	t.Load, err = c.timed(ctx, func() (deliveries int, err error) {
+	t.Load, err = c.timed(func() (deliveries int, err error) {
 		err = c.repeat(time.Now(), func() error {
 			c.audience.expect(c.batch)
 			c.send(ctx, 0, c.batch)
@@ -156,11 +163,12 @@ func (c *contender) burst(ctx context.Context) (t Turn, err error) {
 	return t, err
 }
 
-// awaitDue sleeps until message i of a turn is due, and returns that time.
-func (c *contender) awaitDue(began time.Time, i int) time.Time {
+// sendWhenDue sleeps until message i of a turn is due, and sends it.
+func (c *contender) sendWhenDue(ctx context.Context, began time.Time, i int) {
 	due := began.Add(time.Duration(i) * time.Second / time.Duration(c.rate))
 	time.Sleep(time.Until(due))
-	return due
+	key, value := c.nextMessage(0)
+	c.producers[0].send(ctx, key, c.audience[0].stamp(value, due))
 }
 
 func (c *contender) pace(ctx context.Context) (t Turn, err error) {
@@ -173,12 +181,11 @@ func (c *contender) pace(ctx context.Context) (t Turn, err error) {
 			return t, err
 		}
 	}
-	t.Load, err = c.timed(ctx, func() (int, error) { return n * len(c.audience), c.sendPaced(ctx, n) })
+	t.Load, err = c.timed(func() (int, error) { return n * len(c.audience), c.sendPaced(ctx, n) })
 	if err := errors.Join(err, stop()); err != nil {
 		return t, err
 	}
 	t.Latency = c.audience.latency()
-	t.BulkRate = c.bulkRate
 	return t, nil
 }
 
@@ -186,42 +193,10 @@ func (c *contender) pace(ctx context.Context) (t Turn, err error) {
 func (c *contender) sendPaced(ctx context.Context, n int) error {
 	p, began := c.producers[0], time.Now()
 	for i := 0; i < n && ctx.Err() == nil; i++ {
-		due := c.awaitDue(began, i)
-		key, value := c.nextMessage(0)
-		p.send(ctx, key, c.audience[0].stamp(value, due))
+		c.sendWhenDue(ctx, began, i)
 	}
 	if err := p.flush(ctx); err != nil {
 		return err
 	}
 	return c.audience.await(ctx)
-}
-
-// besideBulk returns a task in which another client sends to another topic, at the rate of w.
-func besideBulk(w workload) task {
-	return func(c *contender, ctx context.Context) (func() error, error) {
-		if c.bulk == nil {
-			c.bulk = c.neighbor(w)
-			c.onClose(c.bulk.checkCount)
-			if err := c.bulk.openTopic(ctx); err != nil {
-				return nil, err
-			}
-		}
-		var stopped atomic.Bool
-		done := make(chan error, 1)
-		go func() {
-			began, n := time.Now(), 0
-			for n == 0 || !stopped.Load() {
-				c.bulk.send(ctx, 0, w.batch)
-				n += w.batch
-				c.bulk.awaitDue(began, n)
-			}
-			err := c.bulk.producers[0].flush(ctx)
-			c.bulkRate = float64(n) / time.Since(began).Seconds()
-			done <- err
-		}()
-		return func() error {
-			stopped.Store(true)
-			return <-done
-		}, nil
-	}
 }

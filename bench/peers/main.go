@@ -26,7 +26,6 @@ import (
 )
 
 func main() {
-	serveIfEmptyServer()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal skips the cleanup
 	if err := command(ctx, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
@@ -83,7 +82,7 @@ func parseFlags(verb string, args []string) (o options, err error) {
 		fs.StringVar(&o.tools, "tools", "bin/tools", "`DIR` that .ci/tools bench has filled")
 		fs.StringVar(&o.against, "against", "", "compare with the millrace and millrace-gateway in `DIR` instead of the peers, and save nothing")
 		fs.IntVar(&o.turns, "turns", 0, "`NUMBER` of measured turns of each side, instead of the table's")
-		fs.Float64Var(&o.scale, "scale", 1, "multiply the length of turns and warm-ups by `FACTOR`; below 1, a row with a cold Kafka does not fail")
+		fs.Float64Var(&o.scale, "scale", 1, "multiply the length of turns and warm-ups by `FACTOR`; below 1 is a trial, which accepts a cold Kafka and a busy host")
 		fs.DurationVar(&o.warmUp, "warm-up", 0, "let each row warm Kafka up for at most this `DURATION`, instead of 25 s for each node")
 	}
 	if err := fs.Parse(args); err != nil {

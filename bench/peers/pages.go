@@ -44,7 +44,10 @@ func writePages(root, dir string) error {
 	var readmeChart string
 	for _, t := range tables {
 		rows := t.measured
-		text := rows.table()
+		var text string
+		if len(rows) > 0 {
+			text = t.intro + rows.table()
+		}
 		if chart := rows.latencyChart(); chart != "" {
 			if err := replaceFile(filepath.Join(root, chartFile), []byte(chart)); err != nil {
 				return err

@@ -39,12 +39,17 @@ func (r *run) printMoreClients(ctx context.Context, t table, to io.Writer) error
 	return r.compareClients(ctx, t, to)
 }
 
+// python returns the interpreter that has the libraries of bench/clients.
+func (r *run) python() string { return filepath.Join(r.tools, ".bench", "bin", "python3") }
+
 // compareClients runs the comparison of the Python and TypeScript clients, whose loads are scripts in those languages.
 func (r *run) compareClients(ctx context.Context, t table, to io.Writer, flags ...string) error {
-	python := filepath.Join(r.tools, ".bench", "bin", "python3")
 	args := []string{"bench/clients/compare.py", peer.Program("millrace"),
 		"--turns", fmt.Sprint(t.turns), "--seconds", fmt.Sprint(t.turnTime.Seconds())}
-	c := exec.CommandContext(ctx, python, append(args, flags...)...)
+	if t.published && !r.trial() {
+		args = append(args, "--steal-limit", fmt.Sprint(stealLimit), "--attempts", fmt.Sprint(mostAttempts))
+	}
+	c := exec.CommandContext(ctx, r.python(), append(args, flags...)...)
 	c.Stdout, c.Stderr = to, os.Stderr
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // so that it stops its servers
 	return c.Run()

@@ -14,8 +14,8 @@ type measuredTable struct {
 	measured report
 }
 
-// readPublished returns the published tables. It fails unless every row has a result, all results are from one build
-// and one machine, each has the method of its table, and Kafka was warm.
+// readPublished returns the published tables, with those rows that are measured. It fails unless all results are from
+// one build and one machine, and each has the method of its table and no flaw.
 func readPublished(dir string) (tables []measuredTable, err error) {
 	var all report
 	var faults []error
@@ -29,14 +29,14 @@ func readPublished(dir string) (tables []measuredTable, err error) {
 		}
 		tables = append(tables, measuredTable{t, rows})
 		all = append(all, rows...)
-		for _, row := range t.savedRows() {
-			m, found := rows.find(row.name)
-			if !found {
-				faults = append(faults, fmt.Errorf("%s is not measured", row.name))
-			} else if err := t.checkResult(m.result, all[0]); err != nil {
-				faults = append(faults, fmt.Errorf("%s: %w", row.name, err))
+		for _, m := range rows {
+			if err := t.checkResult(m.result, all[0]); err != nil {
+				faults = append(faults, fmt.Errorf("%s: %w", m.name, err))
 			}
 		}
+	}
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%s has no results: run make benchmarks", dir)
 	}
 	if len(faults) > 0 {
 		return nil, fmt.Errorf("the results in %s cannot be published; measure these rows with make benchmarks:\n%w", dir, errors.Join(faults...))
@@ -53,10 +53,28 @@ func (t table) checkResult(r Result, first measuredRow) error {
 		return fmt.Errorf("it is from the machine %+v, but %s is from %+v", r.Machine, first.name, first.result.Machine)
 	case r.rounds() != t.turns || r.TurnTime != t.turnTime:
 		return fmt.Errorf("it has %s of %v instead of %d of %v", count(r.rounds(), "turn"), r.TurnTime, t.turns, t.turnTime)
-	case r.cold():
+	}
+	return r.flaw()
+}
+
+// flaw returns why the turns may understate a side, or nil.
+func (r Result) flaw() error {
+	switch {
+	case r.anyTurn(Turn.cold):
 		return errCold
+	case r.StealLimit > 0 && r.anyTurn(Turn.disturbed): // the turns of a trial are too short to tell
+		return errDisturbed
 	}
 	return nil
+}
+
+func (r Result) anyTurn(is func(Turn) bool) bool {
+	for _, turns := range r.Turns {
+		if slices.ContainsFunc(turns, is) {
+			return true
+		}
+	}
+	return false
 }
 
 // build returns the version and commit of millrace.
@@ -80,6 +98,12 @@ func (r report) origin() string {
 
 // method returns what all published rows have in common.
 func (r report) method() string {
-	return r.origin() + fmt.Sprintf("In every table of rates, latencies or CPU time, each server has %s of %.0f s.\n",
+	text := r.origin() + fmt.Sprintf("Unless stated otherwise, each server has %s of %.0f s in every table of rates or latencies.\n",
 		count(publishedTurns, "turn"), publishedTurnTime.Seconds())
+	limit := r[0].result.StealLimit
+	if limit == 0 {
+		return text + "The host was busy, and no turn was repeated because of that. The Go client reused its buffers, as it does with `ReuseBuffers`.\n"
+	}
+	return text + fmt.Sprintf("A turn of any server was repeated if the host took %.0f %% of the CPU time, whatever its result.\n", 100*limit) +
+		"\"Kafka with fsync\" has `flush.messages=1` on its topics, which does not apply to its log of transactions.\n"
 }

@@ -15,11 +15,13 @@ type measuredRow struct {
 // report is rows that are formatted together. They have the same baseline.
 type report []measuredRow
 
-// readReport returns those rows of a table that have a result in dir.
+// readReport returns those rows of a table that have a result in dir, each with those sides that the result has.
 func readReport(dir string, t table) (rows report, err error) {
 	results, err := readResults(t.file(dir))
 	for _, r := range t.savedRows() {
 		if i := slices.IndexFunc(results, func(result Result) bool { return result.Row == r.name }); i >= 0 {
+			unmeasured := func(s side) bool { return results[i].Turns[s.name] == nil }
+			r.sides = slices.DeleteFunc(slices.Clone(r.sides), unmeasured)
 			rows = append(rows, measuredRow{r, results[i]})
 		}
 	}
@@ -45,24 +47,6 @@ func (m measuredRow) values(of metric, side string) (values []float64) {
 		}
 	}
 	return values
-}
-
-// ratios returns the ratio of two sides in each round.
-func (m measuredRow) ratios(of metric, side, baseline string) (ratios []float64) {
-	ours, theirs := m.values(of, side), m.values(of, baseline)
-	for i := range min(len(ours), len(theirs)) {
-		ratios = append(ratios, ours[i]/theirs[i])
-	}
-	return ratios
-}
-
-// median returns 0 for no values.
-func median(values []float64) float64 {
-	if len(values) == 0 {
-		return 0
-	}
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 
 // figure formats a value with about three digits, and 0 as not measured.
@@ -101,13 +85,13 @@ func markdown(lines [][]string) string {
 	return w.String()
 }
 
-// columns returns one side for each title, with the baseline first.
+// columns returns one side for each title, with the baseline first. Kafka with fsync has lines of its own instead.
 func (r report) columns() (columns []side) {
 	bySize := slices.Clone(r) // the row with the most sides decides their order
 	slices.SortStableFunc(bySize, func(a, b measuredRow) int { return len(b.sides) - len(a.sides) })
 	for _, m := range bySize {
 		for _, s := range m.sides {
-			if !slices.ContainsFunc(columns, func(c side) bool { return c.title == s.title }) {
+			if s.name != kafkaFsync.name && !slices.ContainsFunc(columns, func(c side) bool { return c.title == s.title }) {
 				columns = append(columns, s)
 			}
 		}
@@ -115,12 +99,12 @@ func (r report) columns() (columns []side) {
 	return columns
 }
 
-// sideOf returns the name of the row's side in a column, or "" if it has none.
-func (m measuredRow) sideOf(column side) string {
+// sideOf returns the row's side in a column, or the zero value if it has none.
+func (m measuredRow) sideOf(column side) side {
 	if i := slices.IndexFunc(m.sides, func(s side) bool { return s.title == column.title }); i >= 0 {
-		return m.sides[i].name
+		return m.sides[i]
 	}
-	return ""
+	return side{}
 }
 
 // table returns the figures of the report, and notes on them.
@@ -135,42 +119,23 @@ func (r report) table() string {
 	switch {
 	case r[0].load.latency:
 		w.WriteString(r.latencies())
-	case r[0].cost != nil:
-		w.WriteString(r.costs())
+	case r[0].memory > 0:
+		w.WriteString(r.rates() + "\n" + r.latencies())
 	default:
 		w.WriteString(r.rates())
 	}
-	notes := slices.Concat(r.notes("Bytes stored per message", storedBytes), r.notes("Bulk messages per second", bulkRate),
-		r.notes("Database transactions in a turn", databaseTransactions), r.checkpoints(), r.memory(1), r.memory(3), r.coldRows())
+	notes := slices.Concat(r.notes("Bytes stored per message", storedBytes), r.memory(1), r.memory(3), r.flaws())
 	if len(notes) > 0 {
 		w.WriteString("\n- " + strings.Join(notes, "\n- ") + "\n")
 	}
 	return w.String()
 }
 
-// checkpoints returns a sentence on how many checkpoints the turns of the gateway in the process include.
-func (r report) checkpoints() []string {
-	var counts []string
+// flaws returns a warning for each row that is unfit to publish.
+func (r report) flaws() (warnings []string) {
 	for _, m := range r {
-		n := 0
-		for _, t := range m.result.Turns[oneProcess.name] {
-			n += t.Checkpoints
-		}
-		if n > 0 {
-			counts = append(counts, fmt.Sprintf("%s: %d", m.text, n))
-		}
-	}
-	if len(counts) == 0 {
-		return nil
-	}
-	return []string{"Checkpoints in the turns of the gateway in the node: " + strings.Join(counts, "; ") + "."}
-}
-
-// coldRows returns a warning for each row that may understate Kafka. No published table has one.
-func (r report) coldRows() (warnings []string) {
-	for _, m := range r {
-		if m.result.cold() {
-			warnings = append(warnings, "Kafka was still warming up: "+m.text+".")
+		if err := m.result.flaw(); err != nil {
+			warnings = append(warnings, fmt.Sprintf("In %s, %v.", m.name, err))
 		}
 	}
 	return warnings
@@ -186,34 +151,28 @@ func (r report) rates() string {
 	header = append(header, "server CPU of each, µs/msg")
 	lines := [][]string{header}
 	for _, m := range r {
-		lines = append(lines, m.rateCells(m.text, columns, loadRate, loadCPU))
+		baseline := m.sides[0].name
+		lines = append(lines, m.rateCells(m.text, baseline, columns[1:], writeRate, loadCPU))
+		if m.has(kafkaFsync) {
+			lines = append(lines, m.rateCells("the same, Kafka with fsync", kafkaFsync.name, columns[1:], writeRate, loadCPU))
+		}
 		if m.readText != "" {
-			lines = append(lines, m.rateCells(m.readText, columns, readRate, readCPU))
+			lines = append(lines, m.rateCells(m.readText, baseline, columns[1:], readingRate, readCPU))
 		}
 	}
 	return markdown(lines)
 }
 
-func (m measuredRow) rateCells(text string, columns []side, rate, cpu metric) []string {
-	baseline := m.sides[0].name
-	cells := []string{text, figure(median(m.values(rate, baseline)))}
-	for _, c := range columns[1:] {
-		ratios := m.ratios(rate, m.sideOf(c), baseline)
-		ratio := median(ratios)
-		cell := figure(ratio)
-		ours := c.ours && ratio > 0
-		if ours {
-			cell = "**" + cell + "**"
-		}
-		cell += spread(ratios)
-		if ours && ratio < 1 {
-			cell += ", slower"
-		}
-		cells = append(cells, cell)
-	}
-	var costs []string
-	for _, c := range columns {
-		costs = append(costs, figure(median(m.values(cpu, m.sideOf(c)))))
+func (m measuredRow) has(s side) bool { return len(m.result.Turns[s.name]) > 0 }
+
+func (m measuredRow) rateCells(text, baseline string, others []side, rate *quantity, cpu metric) []string {
+	cells := []string{text, figure(median(m.values(rate.of, baseline)))}
+	costs := []string{figure(median(m.values(cpu, baseline)))}
+	for _, column := range others {
+		s := m.sideOf(column)
+		c := m.compare(rate, s, baseline)
+		cells = append(cells, c.cell(spread(c.ratios)))
+		costs = append(costs, figure(median(m.values(cpu, s.name))))
 	}
 	return append(cells, strings.Join(costs, ", "))
 }
@@ -228,7 +187,7 @@ func (r report) gaps() string {
 	for _, m := range r {
 		cells := []string{m.text}
 		for _, c := range columns {
-			gaps := m.values(gapMillis, m.sideOf(c))
+			gaps := m.values(gapMillis, m.sideOf(c).name)
 			cells = append(cells, figure(median(gaps))+spread(gaps))
 		}
 		lines = append(lines, cells)
@@ -284,25 +243,16 @@ func (r report) targets() string {
 	verdicts := map[bool]string{true: "reached", false: "**missed**"}
 	for _, m := range r {
 		for _, t := range m.row.targets {
-			text, of := fmt.Sprintf("%s: %s to %s", m.name, t.side, t.baseline), metric(loadRate)
-			if t.reading {
-				text, of = text+", reading", readRate
+			text := fmt.Sprintf("%s: %s to %s, %s", m.name, t.side.name, m.sides[0].name, t.of.name)
+			if m.result.flaw() != nil {
+				text += " (flawed)"
 			}
-			if m.result.cold() {
-				text += " (cold Kafka)"
+			c := m.compare(t.of, t.side, m.sides[0].name)
+			sign := "≥ "
+			if t.of.lowerIsBetter {
+				sign = "≤ "
 			}
-			if t.cpuAtMost > 0 {
-				ratio := median(m.ratios(loadCPU, t.side, t.baseline))
-				lines = append(lines, []string{text + ", CPU", figure(ratio), fmt.Sprint("≤ ", t.cpuAtMost), verdicts[ratio <= t.cpuAtMost]})
-				continue
-			}
-			if t.p99AtMost > 0 {
-				ratio := median(m.ratios(p99Millis, t.side, t.baseline))
-				lines = append(lines, []string{text + ", p99", figure(ratio), fmt.Sprint("≤ ", t.p99AtMost), verdicts[ratio <= t.p99AtMost]})
-				continue
-			}
-			ratio := median(m.ratios(of, t.side, t.baseline))
-			lines = append(lines, []string{text, figure(ratio), fmt.Sprint("≥ ", t.atLeast), verdicts[ratio >= t.atLeast]})
+			lines = append(lines, []string{text, figure(c.ratio()), fmt.Sprint(sign, t.bound), verdicts[!c.worseThan(t.bound)]})
 		}
 	}
 	if _, peaks := r.peaks(1); peaks[theBroker] > 0 {

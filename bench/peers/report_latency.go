@@ -7,22 +7,24 @@ import (
 
 func p50Millis(t Turn) float64  { return 1000 * t.Latency.P50.Seconds() }
 func p99Millis(t Turn) float64  { return 1000 * t.Latency.P99.Seconds() }
+func liveRate(t Turn) float64   { return t.LiveRate }
 func p999Millis(t Turn) float64 { return 1000 * t.Latency.P999.Seconds() }
-func bulkRate(t Turn) float64   { return t.BulkRate }
-
-func databaseTransactions(t Turn) float64 { return float64(t.Transactions) }
 
 // latencies returns a table with a line for each side of each row.
 func (r report) latencies() string {
 	lines := [][]string{{"load", "server", "msg/s reached", "p50, ms", "p99, ms", "p99.9, ms", "ratio of p99"}}
 	for _, m := range r {
 		text := m.text
+		reached := loadRate
+		if m.memory > 0 {
+			text, reached = liveText, liveRate
+		}
 		for _, s := range m.sides {
 			p99 := m.values(p99Millis, s.name)
 			lines = append(lines, []string{
 				text,
 				s.title,
-				figure(median(m.values(loadRate, s.name))),
+				figure(median(m.values(reached, s.name))),
 				figure(median(m.values(p50Millis, s.name))),
 				figure(median(p99)) + spread(p99),
 				figure(median(m.values(p999Millis, s.name))),
@@ -39,15 +41,7 @@ func (m measuredRow) p99Ratio(s side) string {
 	if s.name == baseline {
 		return ""
 	}
-	ratio := median(m.ratios(p99Millis, s.name, baseline))
-	if !s.ours {
-		return figure(ratio)
-	}
-	cell := "**" + figure(ratio) + "**"
-	if ratio > 1 {
-		cell += ", slower"
-	}
-	return cell
+	return m.compare(tailLatency, s, baseline).cell("")
 }
 
 // notes returns a sentence with each side's median for every row that has a metric.

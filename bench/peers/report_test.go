@@ -30,26 +30,69 @@ func turnsOf(rates ...float64) (turns []Turn) {
 	return turns
 }
 
+// measured returns a row with those of its sides that have turns.
+func measured(t *testing.T, name string, turns map[string][]Turn) report {
+	dir, table := t.TempDir(), smallTables(t, name)[0]
+	if err := saveResult(table.file(dir), Result{Row: name, StealLimit: stealLimit, Turns: turns}); err != nil {
+		t.Fatal(err)
+	}
+	rows, err := readReport(dir, table)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return rows
+}
+
 // measuredEcho has a Go client whose median rate is Kafka's, although it is faster in most rounds.
 func measuredEcho(t *testing.T) report {
-	return report{{smallTables(t, "echo")[0].rows[0], Result{Versions: []string{"millrace 1"}, WarmUp: &WarmUp{},
-		Turns: map[string][]Turn{"kafka": turnsOf(100, 200, 400), "go": turnsOf(200, 400, 100), "one-process": turnsOf(50, 100, 200)}}}}
+	return measured(t, "echo", map[string][]Turn{"kafka": turnsOf(100, 200, 400), "go": turnsOf(200, 400, 100), "one-process": turnsOf(50, 100, 200)})
 }
 
 func TestRatiosAreTakenWithinARound(t *testing.T) {
 	r := measuredEcho(t)
 	requireAll(t, r.table(), "| round trips | 200 | **2.00** (0.25–2.00) | **0.50** (0.50–0.50), slower | 5.00, 5.00, 10.0 |",
 		"Kafka 120 MiB, the broker 120 MiB, the broker with its gateway 120 MiB.")
-	requireAll(t, r.targets(), "| echo: one-process to kafka | 0.50 | ≥ 0.7 | **missed** |", "| 120 | ≤ 100 | **missed** |")
+	requireAll(t, r.targets(), "| echo: one-process to kafka, rate | 0.50 | ≥ 0.7 | **missed** |", "| 120 | ≤ 100 | **missed** |")
 }
 
-func TestATableCountsCheckpointsAndNamesAColdKafka(t *testing.T) {
+func TestATableNamesAColdKafkaAndABusyHost(t *testing.T) {
 	r := measuredEcho(t)
 	turns := r[0].result.Turns
-	turns["one-process"][0].Checkpoints, turns["one-process"][2].Checkpoints = 1, 2
+	turns["go"][0].Stolen = stealLimit
+	requireAll(t, r.table(), "In echo, "+errDisturbed.Error())
 	turns["kafka"][1].Compiling = idleCompiler
-	requireAll(t, r.table(), "in the node: round trips: 3.", "Kafka was still warming up: round trips.")
-	requireAll(t, r.targets(), "(cold Kafka)")
+	requireAll(t, r.table(), "In echo, "+errCold.Error())
+	requireAll(t, r.targets(), "(flawed)")
+}
+
+func TestKafkaWithFsyncIsShownOnceItIsMeasured(t *testing.T) {
+	turns := map[string][]Turn{"kafka": turnsOf(100), "go": turnsOf(200), "one-process": turnsOf(50)}
+	r := measured(t, "singles", turns)
+	if text := r.table() + r.summary(); strings.Contains(text, kafkaFsync.title) {
+		t.Error(text)
+	}
+	turns["kafka-fsync"] = turnsOf(25)
+	r = measured(t, "singles", turns)
+	requireAll(t, r.table(), "| the same, Kafka with fsync | 25.0 | **8.00** | **2.00** | 40.0, 5.00, 20.0 |")
+	requireAll(t, r.summary(), "| 100 msg/s | 0.25× | **2.00**× | **0.50**×, slower |")
+}
+
+// The Go client's median is above Kafka's, but it loses most rounds.
+func TestTheReadmeAndTheManualHaveOneVerdict(t *testing.T) {
+	r := measured(t, "singles", map[string][]Turn{"kafka": turnsOf(100, 200, 400), "go": turnsOf(90, 300, 360)})
+	requireAll(t, r.table(), "| 200 | **0.90** (0.90–1.50), slower |")
+	requireAll(t, r.summary(), "| 200 msg/s | **0.90**×, slower |")
+}
+
+func TestTheReadmeKeepsTheWorstLossOfAnyRow(t *testing.T) {
+	won := measured(t, "singles", map[string][]Turn{"kafka": turnsOf(100), "go": turnsOf(200)})
+	lost := measured(t, "singles", map[string][]Turn{"kafka": turnsOf(100), "go": turnsOf(10)})
+	requireAll(t, append(won, measuredEcho(t)...).summary(), "| the worst result: round trips | 200 msg/s | **2.00**× | **0.50**×, slower |")
+	for _, r := range []report{won, append(lost, measuredEcho(t)...)} {
+		if text := r.summary(); strings.Contains(text, "worst") {
+			t.Errorf("a line was added, although no other row is worse:\n%s", text)
+		}
+	}
 }
 
 func measuredLatencies() (r report) {
@@ -60,24 +103,16 @@ func measuredLatencies() (r report) {
 	return r
 }
 
-func TestALowerRateAndAHigherLatencyAreLosses(t *testing.T) {
+func TestAHigherLatencyIsALoss(t *testing.T) {
 	r := measuredLatencies()
 	requireAll(t, r.latencies(), "| **0.25** |", "| **2.00**, slower |")
 	requireAll(t, r.targets(), "| 0.25 | ≤ 0.5 | reached |", "| 2.00 | ≤ 1 | **missed** |")
-	requireAll(t, append(r, measuredEcho(t)...).summary(),
-		"| Kafka: 40.0 ms | **10.0 ms** | 80.0 ms, slower |", "| Kafka: 200 msg/s | **200 msg/s** | 100 msg/s, slower |", "or 120 MiB with its gateway")
+	requireAll(t, r.summary(), "p99 latency at 30,000 × 1 KiB a second | 40.0 ms | **0.25**× | **2.00**×, slower |")
 }
 
-func TestTheReadmeHasTheMillionFanOutAndCPU(t *testing.T) {
-	cpu := func(micros float64) []Turn { return []Turn{{Load: Speed{CPU: micros}}} }
-	r := report{
-		{million(), Result{Machine: gauge.Machine{Cores: 2}, Turns: map[string][]Turn{"go": turnsOf(1e6, 2e6, 4e6)}}},
-		{fanOutRows()[0], Result{Turns: map[string][]Turn{"nats": turnsOf(100), "nats-core": turnsOf(300), "go": turnsOf(200)}}},
-		{readCostRows()[0], Result{Turns: map[string][]Turn{"kafka": cpu(0.512), "go": cpu(0.256), "one-process": cpu(1.024)}}},
-	}
+func TestTheReadmeOpensWithTheMillion(t *testing.T) {
+	r := report{{million(), Result{Machine: gauge.Machine{Cores: 2}, Turns: map[string][]Turn{"go": turnsOf(1e6, 2e6, 4e6)}}}}
 	requireAll(t, r.opening(), "in 0.50 s", "2 cores", "120 MiB")
-	requireAll(t, r.summary(), "| JetStream: 100 msg/s; core NATS: 300 msg/s | 200 msg/s, slower | – |", "| Kafka: 500 ms | **250 ms** | 1000 ms, more |")
-	requireAll(t, r[2:].costs(), "| 500 | 250 | **0.50** | 1000 | **2.00** |")
 }
 
 func TestTheChartHasAPointForEachSteadyLoad(t *testing.T) {
@@ -93,7 +128,7 @@ func publishableResults(t *testing.T) string {
 	dir := t.TempDir()
 	for _, table := range smallTables(t, "") {
 		for _, row := range table.savedRows() {
-			result := Result{Row: row.name, Versions: []string{"millrace 1"}, TurnTime: table.turnTime,
+			result := Result{Row: row.name, Versions: []string{"millrace 1"}, TurnTime: table.turnTime, StealLimit: stealLimit,
 				Turns: map[string][]Turn{"kafka": make([]Turn, table.turns)}}
 			if err := saveResult(table.file(dir), result); err != nil {
 				t.Fatal(err)
@@ -103,7 +138,7 @@ func publishableResults(t *testing.T) string {
 	return dir
 }
 
-func TestOnlyResultsOfOneBuildAndMethodWithAWarmKafkaArePublished(t *testing.T) {
+func TestOnlyResultsOfOneBuildAndMethodWithoutAFlawArePublished(t *testing.T) {
 	if _, err := readPublished(publishableResults(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -113,9 +148,10 @@ func TestOnlyResultsOfOneBuildAndMethodWithAWarmKafkaArePublished(t *testing.T) 
 		"it has 5 turns of 1s instead of 5 of 3s":               func(r *Result) { r.TurnTime = time.Second },
 		"it has 3 turns of 3s":                                  func(r *Result) { r.Turns["kafka"] = make([]Turn, 3) },
 		errCold.Error():                                         func(r *Result) { r.Turns["kafka"][4].Compiling = idleCompiler },
+		errDisturbed.Error():                                    func(r *Result) { r.Turns["kafka"][2].Stolen = stealLimit },
 	} {
 		dir := publishableResults(t)
-		file := table{name: "read-cost"}.file(dir)
+		file := table{name: "beyond-memory"}.file(dir)
 		results, err := readResults(file)
 		if err != nil {
 			t.Fatal(err)
@@ -124,9 +160,9 @@ func TestOnlyResultsOfOneBuildAndMethodWithAWarmKafkaArePublished(t *testing.T) 
 		if err := saveResult(file, results[0]); err != nil {
 			t.Fatal(err)
 		}
-		requireAll(t, fmt.Sprint(writePages(t.TempDir(), dir)), "read-gigabyte: "+want)
+		requireAll(t, fmt.Sprint(writePages(t.TempDir(), dir)), "backlog: "+want)
 	}
-	requireAll(t, fmt.Sprint(writePages(t.TempDir(), t.TempDir())), "singles is not measured", "clients is not measured")
+	requireAll(t, fmt.Sprint(writePages(t.TempDir(), t.TempDir())), "has no results")
 }
 
 func TestPublishedTablesHaveOneMethod(t *testing.T) {
@@ -155,7 +191,7 @@ func TestThePagesShowTheSavedResults(t *testing.T) {
 	if err := writePages(root, "../receipts"); err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, pages[readmePage], ", slower", "| NATS: ")
+	requireAll(t, pages[readmePage], "| Kafka without fsync |", "with NATS")
 	for page, checkedIn := range pages {
 		if text, err := os.ReadFile(filepath.Join(root, page)); err != nil || string(text) != checkedIn {
 			t.Errorf("%s differs from bench/receipts: run make bench-docs (%v)", page, err)

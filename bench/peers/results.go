@@ -16,14 +16,15 @@ import (
 
 // Result is a measured row, and one line of its table's file. All of its sides are from one run.
 type Result struct {
-	Row      string            `json:"row"`
-	Began    time.Time         `json:"began"`
-	Machine  gauge.Machine     `json:"machine"`
-	Versions []string          `json:"versions"` // the first is that of millrace
-	TurnTime time.Duration     `json:"turn_ns"`
-	WarmUp   *WarmUp           `json:"warm_up,omitempty"` // only beside Kafka
-	Turns    map[string][]Turn `json:"turns"`             // by side
-	Printed  *Printed          `json:"printed,omitempty"` // instead of Turns
+	Row        string            `json:"row"`
+	Began      time.Time         `json:"began"`
+	Machine    gauge.Machine     `json:"machine"`
+	Versions   []string          `json:"versions"` // the first is that of millrace
+	TurnTime   time.Duration     `json:"turn_ns"`
+	StealLimit float64           `json:"steal_limit,omitempty"` // from which a turn was repeated; 0 = none was
+	WarmUp     *WarmUp           `json:"warm_up,omitempty"`     // only beside Kafka
+	Turns      map[string][]Turn `json:"turns"`                 // by side
+	Printed    *Printed          `json:"printed,omitempty"`     // instead of Turns
 }
 
 // Printed is a whole table that was not measured row by row.
@@ -34,17 +35,16 @@ type Printed struct {
 
 // Turn is one measurement of one side.
 type Turn struct {
-	Load         Speed         `json:"load,omitzero"`
-	Read         Speed         `json:"read,omitzero"`
-	Stored       float64       `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
-	Gap          time.Duration `json:"gap_ns,omitempty"`       // the longest wait around a fault, instead of Load
-	Latency      Latency       `json:"latency,omitzero"`
-	BulkRate     float64       `json:"bulk_rate,omitempty"`    // messages per second beside a quiet topic
-	Transactions int           `json:"transactions,omitempty"` // in the consumer's database
-	Checkpoints  int           `json:"checkpoints,omitempty"`  // of millrace's journal in the measured time, summed over the nodes
-	Compiling    float64       `json:"compiling,omitempty"`    // the share of the JIT compiler in Kafka's CPU time
-	BrokerPeak   int64         `json:"broker_peak_bytes"`      // resident memory since the start, summed over the nodes
-	GatewayPeak  int64         `json:"gateway_peak_bytes,omitempty"`
+	Load        Speed         `json:"load,omitzero"`
+	Read        Speed         `json:"read,omitzero"`
+	Stored      float64       `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
+	Gap         time.Duration `json:"gap_ns,omitempty"`       // the longest wait around a fault, instead of Load
+	Latency     Latency       `json:"latency,omitzero"`
+	LiveRate    float64       `json:"live_rate,omitempty"` // messages per second that a steady load reached beside Read
+	Stolen      float64       `json:"stolen,omitempty"`    // the share of the machine's CPU time that its host took
+	Compiling   float64       `json:"compiling,omitempty"` // the share of the JIT compiler in Kafka's CPU time
+	BrokerPeak  int64         `json:"broker_peak_bytes"`   // resident memory since the start, summed over the nodes
+	GatewayPeak int64         `json:"gateway_peak_bytes,omitempty"`
 }
 
 // Speed is a rate and its cost.

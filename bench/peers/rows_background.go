@@ -2,7 +2,7 @@ package main
 
 // backgroundRows compare the latency of a steady load beside each background task with that of the load alone.
 func backgroundRows() []row {
-	one := steady(30_000)
+	one := steady(moderateRate)
 	three := steady(10_000) // the nodes share one disk
 	three.nodes = 3
 	return []row{
@@ -22,5 +22,5 @@ func (r row) besideTask(name, text string, t backgroundTask) row {
 	alone.title = "alone"
 	beside := goClient.with("beside", func(w *workload) { w.beside = t.start })
 	r.name, r.text, r.sides = "beside-"+name, text, []side{alone, beside}
-	return r.aimP99(beside, 3)
+	return r.aim(beside, tailLatency, 3)
 }

@@ -58,7 +58,7 @@ func measureTables(ctx context.Context, o options, tables []table, out io.Writer
 
 // newRun creates the directory r.dir, which the caller must delete.
 func newRun(o options, log io.Writer) (r *run, err error) {
-	r = &run{options: o, log: log, password: rand.Text(), version: new(maker("millrace")).Version()}
+	r = &run{options: o, log: log, password: rand.Text(), version: peer.Millrace.Version()}
 	r.startKafka, r.prepare = r.startApacheKafka, r.touchMemory
 	if r.version == "" {
 		return nil, errors.New("millrace is not beside this program: run make peers-build")
@@ -120,13 +120,15 @@ func (r *run) measureTable(ctx context.Context, t table) error {
 		if err == nil && r.against == "" {
 			err = saveResult(t.file(r.results), result)
 		}
+		if result.Turns != nil { // also if they are unfit to publish
+			measured = append(measured, measuredRow{row, result})
+		}
 		if err != nil {
 			fmt.Fprintf(r.log, "%s FAILED: %v\n", row.name, err)
 			failures = append(failures, fmt.Errorf("%s: %w", row.name, err))
 			continue
 		}
 		fmt.Fprintf(r.log, "%s took %.0f s\n", row.name, time.Since(began).Seconds())
-		measured = append(measured, measuredRow{row, result})
 	}
 	if len(measured) > 0 {
 		fmt.Fprintf(r.log, "\n%s\n%s\n", measured.table(), measured.targets())
@@ -157,8 +159,15 @@ func (r *run) stopKafka() error {
 }
 
 func (r *run) newResult(row string) Result {
-	return Result{Row: row, Began: time.Now().UTC().Truncate(time.Second), Machine: r.machine, Versions: []string{r.version}}
+	result := Result{Row: row, Began: time.Now().UTC().Truncate(time.Second), Machine: r.machine, Versions: []string{r.version}}
+	if !r.trial() {
+		result.StealLimit = stealLimit
+	}
+	return result
 }
+
+// trial reports whether the run is shortened, and so is unfit to publish anyway.
+func (r *run) trial() bool { return r.scale < 1 }
 
 // measure starts the sides of a row, warms them up and alternates between them.
 func (r *run) measure(ctx context.Context, t table, row row) (result Result, err error) {
@@ -167,22 +176,22 @@ func (r *run) measure(ctx context.Context, t table, row row) (result Result, err
 	var all []*contender
 	defer func() { err = errors.Join(err, r.release(ctx, all)) }()
 	values := events(row.size)
-	var java *javaClients
-	if row.load.java {
-		if java, err = r.startJavaClients(ctx, values); err != nil {
+	var external *externalClients
+	if row.load.clients != nil {
+		if external, err = r.startClients(ctx, row.load.clients, values); err != nil {
 			return result, err
 		}
-		defer java.stop()
+		defer external.stop()
+		result.addVersions([]string{external.version})
 	}
 	for _, s := range row.sides {
 		// Each side other than Kafka gets new processes, so that their peak memory is that of the row.
-		c := &contender{workload: row.workload, side: s, values: values, window: result.TurnTime, readBack: row.readText != "", prepare: r.prepare, java: java}
+		c := &contender{workload: row.workload, side: s, values: values, window: result.TurnTime, readBack: row.readText != "", prepare: r.prepare, external: external}
 		if s.adjust != nil {
 			s.adjust(&c.workload)
 		}
 		if c.roundTrip > 0 {
-			c.link = new(peer.DelayedLink)
-			c.link.SetRoundTrip(c.roundTrip)
+			c.link = &delayedLink{roundTrip: c.roundTrip}
 		}
 		if err := s.open(r, ctx, c); err != nil {
 			return result, fmt.Errorf("%s: %w", s.name, err)
@@ -202,11 +211,17 @@ func (r *run) measure(ctx context.Context, t table, row row) (result Result, err
 			return result, fmt.Errorf("warm-up: %w", err)
 		}
 	}
+	if row.memory > 0 { // only now, so that the servers have their own memory already
+		unlock, lockErr := lockMemoryExcept(row.memory, min(r.scale, 1))
+		if lockErr != nil {
+			return result, lockErr
+		}
+		defer func() { err = errors.Join(err, unlock()) }()
+	}
 	r.spare = r.scaled(repeatTime * time.Duration(row.nodes))
 	result.Turns, err = r.alternate(ctx, row.name, all, cmp.Or(r.turns, t.turns))
-	trial := r.scale < 1
-	if result.cold() && t.published && !trial {
-		return result, errCold
+	if err == nil && t.published && !r.trial() {
+		err = result.flaw()
 	}
 	return result, err
 }
@@ -261,7 +276,7 @@ func (r *run) alternate(ctx context.Context, row string, all []*contender, round
 	order := slices.Clone(all)
 	for range rounds {
 		for _, c := range order {
-			turn, err := r.steadyTurn(ctx, c.turn)
+			turn, err := r.steadyTurn(ctx, r.undisturbed(c.turn))
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", c.side.name, err)
 			}

@@ -11,14 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
-
-func TestMain(m *testing.M) {
-	serveIfEmptyServer()
-	m.Run()
-}
 
 // testRun takes two short turns. make peers-test builds the programs that it starts.
 func testRun(t *testing.T) *run {
@@ -49,8 +42,8 @@ func smallTables(t *testing.T, list string) []table {
 // The gateway stands in for Apache Kafka, so that no JVM runs.
 func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 	r := testRun(t)
-	tables := smallTables(t, "singles,echo,lz4,transactions-1000,cluster-singles,one-stream-1k,cached-read,large-durable,web-singles,web-workers")
-	if err := saveResult(tables[1].file(r.results), Result{Row: "cluster-singles"}); err != nil {
+	tables := smallTables(t, "singles,echo,lz4,transactions-1000,production-singles,one-stream-1k,web-singles,web-workers")
+	if err := saveResult(tables[1].file(r.results), Result{Row: "production-singles"}); err != nil {
 		t.Fatal(err)
 	}
 	noCluster, starts := errors.New("no cluster"), 0
@@ -76,12 +69,12 @@ func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 	for _, m := range rows {
 		sides = append(sides, len(m.result.Turns))
 		for side := range m.result.Turns {
-			if len(m.values(loadRate, side)) != 2 || side != bare.name && len(m.values(brokerMiB, side)) != 2 {
+			if len(m.values(loadRate, side)) != 2 || len(m.values(brokerMiB, side)) != 2 {
 				t.Errorf("%s on %s: %+v", m.name, side, m.result.Turns[side])
 			}
 		}
 	}
-	if !slices.Equal(sides, []int{4, 3, 3, 2, 0, 2, 2, 2, 3, 3}) {
+	if !slices.Equal(sides, []int{5, 4, 4, 3, 0, 2, 3, 3}) {
 		t.Fatalf("sides by row: %v", sides)
 	}
 	if len(rows[0].values(readRate, oneProcess.name)) != 2 {
@@ -100,7 +93,7 @@ func TestPacedSecureAndCommandRowsRun(t *testing.T) {
 	r := testRun(t)
 	r.turns = 1
 	r.startKafka = func(ctx context.Context, w workload) (*server, error) { return r.startOneProcess(ctx, w, "") }
-	tables := smallTables(t, "quiet,production-stream-1k,commands,fair")
+	tables := smallTables(t, "steady-30k,production-stream-1k,commands,fair")
 	if err := r.measureAll(t.Context(), tables); err != nil {
 		t.Fatal(err)
 	}
@@ -108,36 +101,39 @@ func TestPacedSecureAndCommandRowsRun(t *testing.T) {
 	if err := printReport(&text, r.results, tables); err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, text.String(), "ratio of p99", "Bulk messages per second", "reading 1 KiB with TLS", "25 keys")
+	requireAll(t, text.String(), "ratio of p99", "the same, Kafka with fsync", "reading 1 KiB with TLS", "25 keys")
 	if strings.Contains(text.String(), "–") {
 		t.Errorf("a figure is missing:\n%s", &text)
 	}
 }
 
-// This build's gateway stands in for Kafka. Each load fails unless it gets every message.
-func TestGroupRowsRun(t *testing.T) {
+// This build stands in for Kafka. The load fails unless both of its readers get every message.
+func TestTheBacklogRowRuns(t *testing.T) {
 	r := testRun(t)
 	r.turns = 1
 	r.startKafka = func(ctx context.Context, w workload) (*server, error) { return r.startOneProcess(ctx, w, "") }
-	tables := smallTables(t, "backlog-100-singles,table")
-	for i := range tables[0].rows {
-		tables[0].rows[i].messages = 100
-	}
+	tables := smallTables(t, "backlog")
+	tables[0].rows[0].memory = 0 // locking needs root
+	tables[0].rows[0].messages = 100_000
 	if err := r.measureAll(t.Context(), tables); err != nil {
 		t.Fatal(err)
 	}
-	var text strings.Builder
-	if err := printReport(&text, r.results, tables); err != nil {
+	saved, err := readReport(r.results, smallTables(t, "backlog")[0])
+	if err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, text.String(), "published singly", "a million keys", "| ≥ 2.5 |")
+	text := saved.table()
+	requireAll(t, text, "the same, Kafka with fsync", "from the disk", "beside that reader")
+	if strings.Contains(text, "| – |") {
+		t.Errorf("a figure is missing:\n%s", text)
+	}
 }
 
 // These rows need neither Kafka nor NATS if only their other sides run.
 func TestJobFanOutAndCommandRowsRun(t *testing.T) {
 	r := testRun(t)
 	r.turns = 1
-	tables := smallTables(t, "million,readers-10,readers-100,lockstep,web-workers-12,cluster-http-job-12")
+	tables := smallTables(t, "million,readers-10,web-workers-12")
 	for _, table := range tables {
 		row := &table.rows[0]
 		row.messages, row.batch, row.readers = min(row.messages, 1000), min(row.batch, 100), min(row.readers, 3)
@@ -152,8 +148,8 @@ func TestJobFanOutAndCommandRowsRun(t *testing.T) {
 	if err := printReport(&text, r.results, tables); err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, text.String(), "a million messages", "100 readers", "empty server, µs per job", "| ≤ 6 |", "| ≥ 0.72 |")
-	if strings.Count(text.String(), "–") != 1 { // the bare server has no CPU time of its own
+	requireAll(t, text.String(), "a million messages", "fan-out to 10 readers", "four workers")
+	if strings.Contains(text.String(), "–") {
 		t.Errorf("a figure is missing:\n%s", &text)
 	}
 }
@@ -161,8 +157,7 @@ func TestJobFanOutAndCommandRowsRun(t *testing.T) {
 func TestDistantClientsConnectThroughTheProxy(t *testing.T) {
 	r := testRun(t)
 	for _, s := range []side{goClient, gateway} {
-		c := &contender{workload: distanceRows()[0].workload, side: s, link: new(peer.DelayedLink)}
-		c.link.SetRoundTrip(time.Millisecond)
+		c := &contender{workload: distanceRows()[0].workload, side: s, link: &delayedLink{roundTrip: time.Millisecond}}
 		if err := s.open(r, t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
@@ -225,6 +220,64 @@ func TestAStalledProducerDelaysEveryMessageThatWasDue(t *testing.T) {
 	})
 }
 
+func TestAProducerThatStallsBesideAReaderStillSendsWhatWasDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &arrivals{epoch: time.Now(), complete: make(chan struct{}, 1)}
+		p := idleProducer()
+		p.send = func(_ context.Context, _, value []byte) {
+			if p.sent == 1 {
+				time.Sleep(2 * time.Second)
+			}
+			a.see(value)
+		}
+		c := &contender{workload: workload{rate: 1000}, values: [][]byte{make([]byte, 8)}, producers: []*producer{p}, audience: audience{a}}
+		rate, err := c.paceDuring(t.Context(), func() error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		if latency := c.audience.latency(); err != nil || rate != 500.5 || latency.P50 != 1500*time.Millisecond {
+			t.Error(rate, latency, err)
+		}
+	})
+}
+
+func TestADisturbedTurnIsRepeatedAFixedNumberOfTimes(t *testing.T) {
+	for _, test := range []struct {
+		scale  float64
+		shares []float64
+		taken  int
+		flaw   error
+	}{
+		{1, []float64{0.09, 0}, 1, nil},
+		{1, []float64{0.4, stealLimit, 0.02, 0}, 3, nil},
+		{1, []float64{0.4, 0.2, 0.4, 0.4, 0.3, 0}, mostAttempts, errDisturbed},
+		{0.5, []float64{0.4, 0}, 1, nil},
+	} {
+		r := &run{options: options{scale: test.scale}, log: t.Output()}
+		taken := 0
+		turn, err := r.undisturbed(func(context.Context) (Turn, error) {
+			taken++
+			return Turn{Stolen: test.shares[taken-1]}, nil
+		})(t.Context())
+		result := r.newResult("row")
+		result.Turns = map[string][]Turn{"go": {turn}}
+		flaw := result.flaw()
+		if err != nil || taken != test.taken || !errors.Is(flaw, test.flaw) {
+			t.Errorf("%+v: %d attempts, flaw %v, error %v", test, taken, flaw, err)
+		}
+	}
+}
+
+func TestStealIsTheEighthColumnAndGuestsCountOnce(t *testing.T) {
+	ticks, err := parseCPUTicks("cpu  1 2 4 8 16 32 64 128 256 512\ncpu0 1 2\n")
+	if err != nil || ticks != (cpuTicks{stolen: 128, all: 255}) {
+		t.Error(ticks, err)
+	}
+	if _, err := parseCPUTicks("cpu  1 2 4 8\ncpu0 1 2 4 8\n"); err == nil {
+		t.Error("a line without steal was accepted")
+	}
+}
+
 func TestATurnWithABusyCompilerIsRepeatedWhileTimeIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for spare, want := range map[time.Duration]float64{0: 0.5, time.Second: 0.3, time.Minute: 0.05} {
@@ -259,7 +312,7 @@ func TestAPublishedRowFailsIfKafkaStaysCold(t *testing.T) {
 		if _, err := r.measure(t.Context(), table{}.publish(), cold); !errors.Is(err, errCold) {
 			t.Errorf("published: %v", err)
 		}
-		if result, err := r.measure(t.Context(), table{turns: 1, turnTime: time.Second}, cold); err != nil || !result.cold() {
+		if result, err := r.measure(t.Context(), table{turns: 1, turnTime: time.Second}, cold); err != nil || !result.anyTurn(Turn.cold) {
 			t.Errorf("not published: %+v, %v", result.Turns, err)
 		}
 	})
@@ -279,7 +332,8 @@ func TestAgainstStartsTheOtherBuildAndSavesNothing(t *testing.T) {
 	}
 	var log strings.Builder
 	r.log = &log
-	tables := smallTables(t, "cached-read,web-singles")
+	tables := smallTables(t, "fair,web-singles")
+	tables[0].rows[0].sides = []side{goClient}
 	tables[1].rows[0].sides = []side{httpAPI}
 	if err := r.measureAll(t.Context(), tables); err != nil {
 		t.Fatal(err)
@@ -287,7 +341,7 @@ func TestAgainstStartsTheOtherBuildAndSavesNothing(t *testing.T) {
 	if text, err := os.ReadFile(starts); err != nil || strings.Count(string(text), "dev") != 2 {
 		t.Errorf("the other build ran as %q: %v", text, err)
 	}
-	requireAll(t, log.String(), "| cached-read/go: go to other |", "| web-singles/http: http to other |", "≥ 0.95")
+	requireAll(t, log.String(), "| fair-workers/go: go to other, rate |", "| web-singles/http: http to other, rate |", "≥ 0.95")
 	if saved, err := os.ReadDir(r.results); err != nil || len(saved) > 0 {
 		t.Error(saved, err)
 	}

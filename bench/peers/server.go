@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
@@ -21,9 +20,9 @@ import (
 
 type endpoint struct {
 	addr     string
-	tls      *tls.Config       // nil without TLS
-	password string            // empty without a login
-	link     *peer.DelayedLink // nil if clients connect directly
+	tls      *tls.Config  // nil without TLS
+	password string       // empty without a login
+	link     *delayedLink // nil if clients connect directly
 }
 
 // server is the processes of one side, and their data.
@@ -37,10 +36,7 @@ type server struct {
 	api                     string   // address of the first node's HTTP API, if the workload needs it
 	versions                []string // of the programs other than this build of millrace
 
-	// set if the package peer runs the server
-	cluster   peer.Cluster // nil for one node
-	peerUsage func() (gauge.Usage, error)
-	stopPeer  func()
+	cluster peer.Cluster // set if the package peer runs the processes
 }
 
 // startServer runs start in a new directory, and cleans up if that fails.
@@ -69,7 +65,7 @@ func (s *server) launch(subdirectory, program string, args ...string) (int, erro
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return 0, err
 	}
-	p, err := peer.Launch(dir, nil, program, args...)
+	p, err := peer.Launch(dir, program, args...)
 	if err != nil {
 		return 0, err
 	}
@@ -113,11 +109,8 @@ func (s *server) stop() error {
 	if s == nil {
 		return nil
 	}
-	if s.stopPeer != nil {
-		s.stopPeer()
-	}
-	for _, pid := range append(s.gateways, s.brokers...) {
-		syscall.Kill(pid, syscall.SIGKILL) // an orderly stop takes seconds
+	if s.cluster != nil {
+		s.cluster.Stop()
 	}
 	for _, p := range s.processes {
 		p.Stop()
@@ -127,10 +120,6 @@ func (s *server) stop() error {
 
 // usage returns what the brokers and the gateways have used since their start.
 func (s *server) usage() (brokers, gateways gauge.Usage, err error) {
-	if s.peerUsage != nil {
-		brokers, err = s.peerUsage()
-		return brokers, gateways, err
-	}
 	if brokers, err = usage(s.brokers); err != nil {
 		return brokers, gateways, err
 	}
@@ -170,14 +159,6 @@ func (s *server) stat(ctx context.Context, name string) (sum int, err error) {
 		}
 	}
 	return sum, nil
-}
-
-// checkpoints returns how often millrace has checkpointed its journal, and 0 for another server.
-func (s *server) checkpoints(ctx context.Context) (int, error) {
-	if s.native.addr == "" {
-		return 0, nil
-	}
-	return s.stat(ctx, "journal_checkpoints")
 }
 
 // stored returns the size of a topic's log on a single node, as retention counts it.
@@ -297,7 +278,7 @@ func (r *run) startNodes(ctx context.Context, s *server, w workload) error {
 		s.native.tls, s.certFile = r.cert.client, r.cert.file
 		args = append(args, "--tls.cert", r.cert.file, "--tls.key", r.cert.file)
 	}
-	broker, err := s.serve(ctx, "millrace", append(args, w.brokerArgs...)...)
+	broker, err := s.serve(ctx, "millrace", args...)
 	if err != nil {
 		return err
 	}

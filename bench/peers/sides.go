@@ -23,25 +23,22 @@ type side struct {
 
 const theBroker = "the broker"
 
-// The sides. millrace calls fsync before it acknowledges, unless the row says `written`.
+// The sides. millrace calls fsync before it acknowledges.
 var (
 	kafka      = side{name: "kafka", title: "Kafka", program: "Kafka", jvm: true, open: openKafka(false)}
 	kafkaFsync = side{name: "kafka-fsync", title: "Kafka with fsync", jvm: true, open: openKafka(true)}
 	goClient   = side{name: "go", title: "Go client", program: theBroker, ours: true, open: (*run).openGoClient}
 	gateway    = side{name: "gateway", title: "separate gateway", program: theBroker, ours: true, open: (*run).openGateway}
 	oneProcess = side{name: "one-process", title: "gateway in the node", program: "the broker with its gateway", ours: true, open: (*run).openOneProcess}
-	bare       = side{name: "bare", title: "bare server", open: (*run).openBare}
 
-	redis           = side{name: "redis", title: "Redis `always`", open: openPeer(maker("redis"), peer.Strongest)}
-	redisEverysec   = side{name: "redis-everysec", title: "Redis `everysec`", open: openPeer(maker("redis"), peer.Default)}
-	nats            = side{name: "nats", title: "NATS", program: "NATS", open: openPeer(maker("nats"), peer.Strongest)}
-	millraceCluster = side{name: "millrace", title: "millrace", ours: true, open: openPeer(maker("millrace"), peer.Strongest)}
-	jetStream       = side{name: "nats", title: "JetStream", program: "NATS", open: (*run).openSubjects}
+	natsCluster     = side{name: "nats", title: "NATS", open: openCluster(peer.NATS)}
+	millraceCluster = side{name: "millrace", title: "millrace", ours: true, open: openCluster(peer.Millrace)}
+	fastJetStream   = side{name: "nats-fast", title: "JetStream with fast batches", program: "NATS", open: openJetStream(true)}
+	jetStream       = side{name: "nats", title: "JetStream with `PublishAsync`", program: "NATS", open: openJetStream(false)}
 	coreNATS        = side{name: "nats-core", title: "core NATS", open: (*run).openCore}
 
-	httpAPI     = side{name: "http", title: "HTTP API", ours: true, open: openWeb(false)}
-	sqs         = side{name: "sqs", title: "SQS gateway", ours: true, open: openWeb(true)}
-	emptyServer = side{name: "empty", title: "empty server", open: (*run).openEmptyServer}
+	httpAPI = side{name: "http", title: "HTTP API", ours: true, open: openWeb(false)}
+	sqs     = side{name: "sqs", title: "SQS gateway", ours: true, open: openWeb(true)}
 )
 
 // with returns the side with an option that the other sides of its row lack.
@@ -81,12 +78,12 @@ func (r *run) openOneProcess(ctx context.Context, c *contender) (err error) {
 }
 
 func (c *contender) useFranz(fsync bool) {
-	c.franz = franz{endpoint: c.server.kafka, workload: c.workload, fsync: fsync}
+	d := franz{endpoint: c.server.kafka, workload: c.workload, fsync: fsync}
 	if c.tls {
-		c.franz.endpoint = c.server.kafkaTLS
+		d.endpoint = c.server.kafkaTLS
 	}
-	c.franz.link = c.link
-	c.driver = c.franz
+	d.link = c.link
+	c.driver = d
 }
 
 func (r *run) openGoClient(ctx context.Context, c *contender) (err error) {
@@ -96,13 +93,5 @@ func (r *run) openGoClient(ctx context.Context, c *contender) (err error) {
 	d := native{c.server.native, c.workload}
 	d.link = c.link
 	c.driver = d
-	return nil
-}
-
-func (r *run) openBare(ctx context.Context, c *contender) (err error) {
-	if c.server, err = startServer(ctx, r.dir, func(context.Context, *server) error { return nil }); err != nil {
-		return err
-	}
-	c.driver = files{c.server.dir, c.workload}
 	return nil
 }

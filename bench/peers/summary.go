@@ -2,41 +2,24 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"slices"
-	"strings"
 )
 
 // headline is a line of the README's table.
 type headline struct {
-	row, text string
-	of        metric
-	unit      unit
+	row  string
+	of   *quantity
+	text string
 }
 
-// unit is that of a headline's figures.
-type unit struct {
-	name          string
-	lowerIsBetter bool
-	loss          string // marks a figure of millrace that is worse than another broker's
-}
-
-var (
-	perSecond = unit{name: "msg/s", loss: "slower"}
-	millis    = unit{name: "ms", lowerIsBetter: true, loss: "slower"}
-	cpuMillis = unit{name: "ms", lowerIsBetter: true, loss: "more"}
-)
-
-// headlines include round trips, which wait for a flush that Kafka does not make, as the load that suits millrace least.
 var headlines = []headline{
-	{"readers-10", "deliveries of one topic to ten readers", loadRate, perSecond},
-	{"read-gigabyte", "server CPU for each gigabyte read", millisPerGigabyte, cpuMillis},
-	{"steady-60k", "p99 latency at 60,000 messages of 1 KiB a second", p99Millis, millis},
-	{"singles", "64 producers that wait after each message", loadRate, perSecond},
-	{"stream-1k", "writing 1 KiB messages to one node", loadRate, perSecond},
-	{"production-stream-1k", "writing them to three nodes with TLS", loadRate, perSecond},
-	{"production-stream-1k", "reading them back", readRate, perSecond},
-	{"echo", "one message at a time, from producer to consumer", loadRate, perSecond},
-	{"kill", "pause after `kill -9` of a cluster's leader", gapMillis, millis},
+	{"singles", writeRate, "64 producers that wait after each message"},
+	{"stream-1k", writeRate, "writing 1 KiB messages"},
+	{"stream-1k", readingRate, "reading them back"},
+	{"production-stream-1k", writeRate, "writing them to three nodes with TLS"},
+	{"backlog", writeRate, "writing three times as much as memory holds"},
+	{"backlog", tailLatency, "p99 latency while a reader catches up from the disk"},
 }
 
 func (r report) find(row string) (m measuredRow, found bool) {
@@ -59,56 +42,75 @@ func (r report) opening() string {
 		figure(seconds), count(m.result.Machine.Cores, "core"), peak)
 }
 
-// summary returns the README's table, with those headlines that are measured.
+// summary returns the README's comparison with Kafka, and the pause of a failover.
 func (r report) summary() string {
-	lines := [][]string{{"", "other broker", "millrace, Go client", "millrace, Kafka client"}}
-	for _, h := range headlines {
-		if m, found := r.find(h.row); found {
-			lines = append(lines, h.cells(m))
-		}
-	}
-	besideKafka := slices.DeleteFunc(slices.Clone(r), func(m measuredRow) bool { return m.result.WarmUp == nil })
+	besideKafka := slices.DeleteFunc(slices.Clone(r), func(m measuredRow) bool { return !m.has(kafka) })
 	_, peaks := besideKafka.peaks(1)
-	return markdown(lines) + fmt.Sprintf("\nPeak memory with 1 node: Kafka %.0f MiB, the broker %.0f MiB, or %.0f MiB with its gateway.\n",
+	text := besideKafka.headlineTable() + fmt.Sprintf("\nPeak memory with 1 node: Kafka %.0f MiB, the broker %.0f MiB, or %.0f MiB with its gateway.\n",
 		peaks[kafka.program], peaks[goClient.program], peaks[oneProcess.program])
+	if m, found := r.find("kill"); found {
+		text += fmt.Sprintf("After `kill -9` of a cluster's leader, a producer pauses for %s ms with millrace, and for %s ms with NATS.\n",
+			figure(median(m.values(gapMillis, millraceCluster.name))), figure(median(m.values(gapMillis, natsCluster.name))))
+	}
+	return text
 }
 
-// cells compares millrace with the best of the other brokers.
-func (h headline) cells(m measuredRow) []string {
-	var others []string
-	var theirs []float64
-	for _, s := range m.sides {
-		if s.ours || s.name == kafkaFsync.name {
+// headlineTable has those headlines that are measured, and the worst loss in any row.
+func (r report) headlineTable() string {
+	header := []string{"", "Kafka without fsync"}
+	withFsync := slices.ContainsFunc(r, func(m measuredRow) bool { return m.has(kafkaFsync) })
+	if withFsync {
+		header = append(header, kafkaFsync.title)
+	}
+	lines := [][]string{append(header, "millrace, Go client", "millrace, Kafka client")}
+
+	shown := headlines
+	worst, loses := r.worstLoss()
+	if loses && !slices.ContainsFunc(shown, func(h headline) bool { return h.row == worst.row && h.of == worst.of }) {
+		shown = append(slices.Clip(shown), worst)
+	}
+	for _, h := range shown {
+		m, found := r.find(h.row)
+		if !found {
 			continue
 		}
-		value := median(m.values(h.of, s.name))
-		theirs = append(theirs, value)
-		others = append(others, s.title+": "+h.unit.format(value))
+		ratio := func(s side) string { return m.compare(h.of, s, kafka.name).cell("×") }
+		cells := []string{h.text, figure(median(m.values(h.of.of, kafka.name))) + " " + h.of.unit}
+		if withFsync {
+			cells = append(cells, ratio(kafkaFsync))
+		}
+		lines = append(lines, append(cells, ratio(goClient), ratio(oneProcess)))
 	}
-	ownClient := goClient
-	if m.load.fault != nil {
-		ownClient = millraceCluster
-	}
-	return []string{
-		h.text,
-		strings.Join(others, "; "),
-		h.unit.compare(median(m.values(h.of, ownClient.name)), theirs),
-		h.unit.compare(median(m.values(h.of, oneProcess.name)), theirs),
-	}
+	return markdown(lines)
 }
 
-func (u unit) format(value float64) string { return figure(value) + " " + u.name }
+// worstLoss returns the line in which a side of the README's table is furthest behind Kafka without fsync.
+func (r report) worstLoss() (worst headline, found bool) {
+	least := math.Inf(1)
+	for _, m := range r {
+		for _, q := range m.quantities() {
+			for _, s := range []side{goClient, oneProcess} {
+				if c := m.compare(q, s, kafka.name); c.slower() && c.lead() < least {
+					least = c.lead()
+					worst, found = headline{m.name, q, "the worst result: " + m.describe(q)}, true
+				}
+			}
+		}
+	}
+	return worst, found
+}
 
-func (u unit) compare(ours float64, theirs []float64) string {
-	if ours == 0 {
-		return figure(0)
+// describe names a quantity of the row for a reader who does not see the row's table.
+func (r row) describe(q *quantity) string {
+	text := r.text
+	switch q {
+	case readingRate:
+		text = r.readText
+	case tailLatency:
+		text = "p99 latency at " + text
 	}
-	worse := ours < slices.Max(theirs)
-	if u.lowerIsBetter {
-		worse = ours > slices.Min(theirs)
+	if r.secure {
+		text += ", on three nodes with TLS"
 	}
-	if worse {
-		return u.format(ours) + ", " + u.loss
-	}
-	return "**" + u.format(ours) + "**"
+	return text
 }

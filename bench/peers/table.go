@@ -19,6 +19,7 @@ type table struct {
 	turnTime   time.Duration
 	fsyncDelay time.Duration // added to every flush of every server
 	published  bool          // the others are measured only on request
+	intro      string        // precedes the table on its page, if it is measured
 
 	// print measures a table that has no rows, and writes it as Markdown.
 	print func(r *run, ctx context.Context, t table, to io.Writer) error
@@ -32,7 +33,6 @@ type row struct {
 	sides    []side // the first is the baseline of the ratios
 	targets  []target
 	turnTime time.Duration // if set, it replaces the table's
-	cost     *costUnit     // if set, the table shows CPU time instead of rates
 	workload
 }
 
@@ -48,41 +48,34 @@ type workload struct {
 	keys       int // number of distinct keys; 0 = each message has its own, or none on one partition
 	handlers   int // of each Go client that works a queue; 0 = one
 	readers    int // consumers of a paced load, each with its own connection and every message; 0 = one
-	messages   int // of a group's backlog, or of one `millrace bench`, where 0 = according to the length of a turn
+	messages   int // of a backlog, or of one `millrace bench`, where 0 = according to the length of a turn
+
+	memory int64 // bytes that stay available on the machine during the measured turns; 0 = all
 
 	roundTrip time.Duration // added between the Go client or franz-go and the server; not with TLS
 
-	lz4          bool
-	deflate      bool
-	compacted    bool
-	tls          bool
-	secure       bool // a cluster with TLS on every link, and SCRAM for clients
-	written      bool // acknowledged before fsync
-	wholeBatches bool // a producer builds batches without keys, for a partition of its own
-	smallBatches bool // the Java client's limit of 16 KiB, instead of franz-go's 1 MB
-	singleJobs   bool // an HTTP worker has one connection, and takes one job at a time
-	withAPI      bool // the nodes serve the HTTP API
+	lz4     bool
+	deflate bool
+	tls     bool
+	secure  bool // a cluster with TLS on every link, and SCRAM for clients
+	withAPI bool // the nodes serve the HTTP API
 
 	transactional bool // a Kafka producer commits a transaction after each step
 
 	selection selection // of the load selecting
 
-	beside       task     // runs during each turn of a paced load
-	brokerArgs   []string // further flags of `millrace dev`
-	topicOptions []client.TopicOption
+	beside       task // runs during each turn of a paced load
 	queueOptions []client.QueueOption
 }
 
 // task starts work that goes on until stop is called.
 type task func(c *contender, ctx context.Context) (stop func() error, err error)
 
-// target is a ratio of two sides that the project aims for.
+// target is a ratio of a side to the baseline that the project aims for.
 type target struct {
-	side, baseline string
-	reading        bool    // it applies to reading back
-	atLeast        float64 // of the rates
-	p99AtMost      float64 // for a paced load, instead of atLeast
-	cpuAtMost      float64 // of the servers' CPU per message, instead of atLeast
+	side  side
+	of    *quantity
+	bound float64 // the least ratio, or the greatest if lower is better
 }
 
 // savedRows returns the rows that have a line in the table's results. A printed table has one.
@@ -122,11 +115,8 @@ func selectTables(list string) (selected []table, err error) {
 	return selected, nil
 }
 
-// Beyond these ratios, a row counts as slower than in another build.
-const (
-	leastAgainstOtherBuild = 0.95 // of the rates
-	mostAgainstOtherBuild  = 1.05 // of p99
-)
+// toleranceAgainstOtherBuild is the share by which a row may be worse than in another build.
+const toleranceAgainstOtherBuild = 0.05
 
 // against returns a table that compares each side of millrace with the same side of the build in the directory programs.
 func (t table) against(programs string) table {
@@ -158,15 +148,16 @@ func (r row) againstOtherBuild(this side, programs string) row {
 	r.name += "/" + this.name
 	r.text = r.name
 	r.sides = []side{other, this}
-	goal := target{side: this.name, baseline: other.name, atLeast: leastAgainstOtherBuild}
-	if r.load.latency {
-		goal.p99AtMost = mostAgainstOtherBuild
-	}
-	r.targets = []target{goal}
 	if r.readText != "" {
 		r.readText = r.name + ", reading"
-		goal.reading = true
-		r.targets = append(r.targets, goal)
+	}
+	r.targets = nil
+	for _, q := range r.quantities() {
+		bound := 1 - toleranceAgainstOtherBuild
+		if q.lowerIsBetter {
+			bound = 1 + toleranceAgainstOtherBuild
+		}
+		r = r.aim(this, q, bound)
 	}
 	return r
 }

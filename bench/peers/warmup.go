@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -41,17 +40,7 @@ func (r *run) warmUpLimit() time.Duration {
 // cold reports whether Kafka's JIT compiler was busy in the turn.
 func (t Turn) cold() bool { return t.Compiling >= idleCompiler }
 
-// cold reports whether Kafka was cold in any measured turn.
-func (r Result) cold() bool {
-	for _, turns := range r.Turns {
-		if slices.ContainsFunc(turns, Turn.cold) {
-			return true
-		}
-	}
-	return false
-}
-
-var errCold = errors.New("the JIT compiler of Kafka was busy in a measured turn: repeat the row with a longer -warm-up")
+var errCold = errors.New("the JIT compiler of Kafka was busy in a measured turn; repeat the row with a longer -warm-up")
 
 // WarmUp records Kafka's turns before a row was measured.
 type WarmUp struct {

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// Cluster is three nodes of a broker with a log of three replicas. It publishes as the single broker does, through
-// clients that know all three addresses.
+// Cluster is three nodes of a broker with a log of three replicas. It flushes a message on two before it
+// acknowledges it, and its clients know all three addresses.
 type Cluster interface {
 	// Start starts the nodes and creates the log. Stop is needed also after an error.
-	Start(level Level, dir string) error
+	Start(dir string) error
 	Stop()
 	Nodes() *Nodes
 	// Leader returns the node that leads the log, or an error unless all replicas are in sync.
@@ -23,10 +23,6 @@ type Cluster interface {
 	Transfer() error
 	// Sender connects a producer. send returns when one message is stored once, and retries over a failover.
 	Sender() (send func([]byte) error, err error)
-	Batcher
-	Pipeliner
-	Partitioned
-	Linked
 }
 
 // Nodes is the processes of a cluster.
@@ -53,8 +49,8 @@ func (n *Nodes) prepare(dir string, size int) (clients, peers []string, err erro
 // lastOutput returns the end of each node's log, which is removed with its data.
 func (n *Nodes) lastOutput() (text string) {
 	for i, p := range n.Processes {
-		if p != nil && len(p.logs) > 0 {
-			log, _ := os.ReadFile(p.logs[0].Name()) // only for an error message
+		if p != nil {
+			log, _ := os.ReadFile(p.log) // only for an error message
 			text += fmt.Sprintf("\nnode %d: %s", i, log[max(0, len(log)-2000):])
 		}
 	}
@@ -66,26 +62,16 @@ func (n *Nodes) Start(i int) (err error) {
 	if n.Processes[i] != nil {
 		n.Processes[i].Stop()
 	}
-	n.Processes[i], err = Launch(n.dirs[i], nil, n.commands[i][0], n.commands[i][1:]...)
+	n.Processes[i], err = Launch(n.dirs[i], n.commands[i][0], n.commands[i][1:]...)
 	return err
-}
-
-// Together returns the running nodes as one process, for their usage. It must not be stopped.
-func (n *Nodes) Together() *Process {
-	all := &Process{}
-	for _, p := range n.Processes {
-		all.cmds = append(all.cmds, p.cmds...)
-	}
-	return all
 }
 
 // Signal sends a signal to a node.
 func (n *Nodes) Signal(i int, s syscall.Signal) error { return syscall.Kill(n.Processes[i].PID(), s) }
 
 func (n *Nodes) stop() {
-	for i, p := range n.Processes {
-		if p != nil && len(p.cmds) > 0 {
-			n.Signal(i, syscall.SIGKILL)
+	for _, p := range n.Processes {
+		if p != nil {
 			p.Stop()
 		}
 	}

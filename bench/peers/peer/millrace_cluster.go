@@ -17,23 +17,24 @@ import (
 	"github.com/millrace-mq/millrace/protocol/adminwire"
 )
 
+const millraceTopic = "bench"
+
 type millraceCluster struct {
-	*millracePeer
 	size    int // 0 = three nodes
 	nodes   Nodes
 	clients []string
 	admin   *client.Client
+	opened  []*client.Client // closed by Stop
 }
 
 func (c *millraceCluster) Nodes() *Nodes { return &c.nodes }
 
-// Start ignores the level: a replicated topic is always acknowledged at quorum.
-func (c *millraceCluster) Start(_ Level, dir string) error {
+func (c *millraceCluster) Start(dir string) error {
 	clients, peers, err := c.nodes.prepare(dir, cmp.Or(c.size, 3))
 	if err != nil {
 		return err
 	}
-	c.clients, c.addr, c.level = clients, strings.Join(clients, ","), protocol.LevelQuorum
+	c.clients = clients
 	if out, err := exec.Command(Program("millrace"), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
 		return fmt.Errorf("cluster init: %w: %s", err, out)
 	}
@@ -44,14 +45,27 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 			return err
 		}
 	}
-	if c.admin, err = c.open(); err != nil {
+	if c.admin, err = c.open(c.clients...); err != nil {
 		return err
 	}
-	return c.Prepare()
+	_, err = c.admin.CreateTopic(context.Background(), millraceTopic, protocol.TopicSettings{
+		{ID: protocol.SettingDurability, Value: uint64(protocol.LevelQuorum)}, {ID: protocol.SettingPartitions, Value: 1},
+	}, false)
+	return err
+}
+
+func (c *millraceCluster) open(addrs ...string) (*client.Client, error) {
+	opened, err := client.Open(context.Background(), strings.Join(addrs, ","), client.Routing(true))
+	if err == nil {
+		c.opened = append(c.opened, opened)
+	}
+	return opened, err
 }
 
 func (c *millraceCluster) Stop() {
-	c.Close()
+	for _, opened := range c.opened {
+		opened.Close()
+	}
 	c.nodes.stop()
 }
 
@@ -66,8 +80,8 @@ func (c *millraceCluster) Leader() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if len(s.Partitions) < c.partitions {
-		return 0, fmt.Errorf("partitions are missing: %+v", s)
+	if len(s.Partitions) == 0 {
+		return 0, fmt.Errorf("the partition is missing: %+v", s)
 	}
 	leader := slices.Index(c.clients, s.Partitions[0].Leader)
 	if leader < 0 || len(all.Partitions) > 0 || slices.ContainsFunc(all.Metadata.Replicas, func(r adminwire.Replica) bool { return !r.State.Current() }) {
@@ -85,7 +99,7 @@ func (c *millraceCluster) Transfer() error {
 }
 
 func (c *millraceCluster) Sender() (func([]byte) error, error) {
-	cl, err := c.open()
+	cl, err := c.open(c.clients...)
 	if err != nil {
 		return nil, err
 	}

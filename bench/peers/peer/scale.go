@@ -116,12 +116,12 @@ func (t *trial) stat(c *client.Client, name string) int {
 func (t *trial) idleCPU(processes ...*Process) float64 {
 	var before []time.Duration
 	for _, p := range processes {
-		before = append(before, p.own().CPU)
+		before = append(before, p.usage().CPU)
 	}
 	period := seconds(func() { t.sleep(idlePeriod) })
 	var most time.Duration
 	for i, p := range processes {
-		most = max(most, p.own().CPU-before[i])
+		most = max(most, p.usage().CPU-before[i])
 	}
 	return 100 * most.Seconds() / period
 }
@@ -132,19 +132,16 @@ func seconds(f func()) float64 {
 	return time.Since(began).Seconds()
 }
 
-// own is the usage of the last program that was started.
-func (p *Process) own() gauge.Usage { return get(gauge.ReadUsage(p.PID())) }
+func (p *Process) usage() gauge.Usage { return get(gauge.ReadUsage(p.PID())) }
 
-func (p *Process) peakMiB() int { return int(p.own().RSSPeak / mib) }
+func (p *Process) peakMiB() int { return int(p.usage().RSSPeak / mib) }
 
 func (p *Process) descriptors() int { return len(get(os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.PID())))) }
 
-// end signals a single program, and waits for it without a limit. It must exit with 0 unless it is killed.
+// end signals the program, and waits for it without a limit. It must exit with 0 unless it is killed.
 func (p *Process) end(s syscall.Signal) {
-	c := p.cmds[0]
-	p.cmds = nil
-	must(errors.Join(c.Process.Signal(s), p.logs[0].Close()))
-	err := c.Wait()
+	must(p.cmd.Process.Signal(s))
+	err := p.cmd.Wait()
 	if s != syscall.SIGKILL {
 		must(err)
 	}

@@ -25,9 +25,9 @@ type members struct {
 
 func clusterRow(size int, row func(*members) string) func(*trial) string {
 	return func(t *trial) string {
-		c := &millraceCluster{millracePeer: newMillrace(), size: size}
+		c := &millraceCluster{size: size}
 		defer c.Stop()
-		must(c.Start(Strongest, t.dir))
+		must(c.Start(t.dir))
 		m := &members{t, &c.nodes, c, 50 * time.Millisecond}
 		t.admin = m.open(0)
 		m.awaitSync()
@@ -36,7 +36,7 @@ func clusterRow(size int, row func(*members) string) func(*trial) string {
 }
 
 func (m *members) open(node int) *client.Client {
-	return get(m.cluster.openAt(m.cluster.clients[node]))
+	return get(m.cluster.open(m.cluster.clients[node]))
 }
 
 func (m *members) await(done func(*adminwire.Status) bool) {

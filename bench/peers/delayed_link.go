@@ -1,4 +1,4 @@
-package peer
+package main
 
 import (
 	"context"
@@ -7,42 +7,26 @@ import (
 	"time"
 )
 
-// This file adds a round trip to connections on loopback.
-
-// DelayedLink is a proxy that delays the bytes to and from a broker. A new connection costs one round trip, as the TCP
-// handshake would. The zero value connects directly.
-type DelayedLink struct {
+// delayedLink is a proxy that delays the bytes to and from a broker. A new connection costs one round trip, as the TCP
+// handshake would.
+type delayedLink struct {
 	roundTrip time.Duration
 
 	mu      sync.Mutex
 	proxies map[string]net.Listener // by the broker's address
 }
 
-// SetRoundTrip delays each direction by half of d. Call it before the first connection.
-func (l *DelayedLink) SetRoundTrip(d time.Duration) { l.roundTrip = d }
-
-// RoundTrip returns the delay of both directions together.
-func (l *DelayedLink) RoundTrip() time.Duration { return l.roundTrip }
-
-// Dial connects to addr over the link.
-func (l *DelayedLink) Dial(network, addr string) (net.Conn, error) {
-	return l.DialContext(context.Background(), network, addr)
-}
-
-// DialContext is Dial with a context.
-func (l *DelayedLink) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	addr, err := l.Via(addr)
+// DialContext connects to addr over the link.
+func (l *delayedLink) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	addr, err := l.via(addr)
 	if err != nil {
 		return nil, err
 	}
 	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
-// Via returns the address that leads to addr over the link.
-func (l *DelayedLink) Via(addr string) (string, error) {
-	if l.roundTrip == 0 {
-		return addr, nil
-	}
+// via returns the address that leads to addr over the link.
+func (l *delayedLink) via(addr string) (string, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.proxies[addr] == nil {
@@ -59,7 +43,7 @@ func (l *DelayedLink) Via(addr string) (string, error) {
 	return l.proxies[addr].Addr().String(), nil
 }
 
-func (l *DelayedLink) serve(proxy net.Listener, addr string) {
+func (l *delayedLink) serve(proxy net.Listener, addr string) {
 	for {
 		near, err := proxy.Accept()
 		if err != nil {
@@ -87,7 +71,7 @@ type buffer [256 << 10]byte
 var buffers = sync.Pool{New: func() any { return new(buffer) }}
 
 // relay copies one direction, and its end, with the delay.
-func (l *DelayedLink) relay(from, to net.Conn) {
+func (l *delayedLink) relay(from, to net.Conn) {
 	type chunk struct {
 		due    time.Time
 		buffer *buffer
@@ -114,7 +98,7 @@ func (l *DelayedLink) relay(from, to net.Conn) {
 }
 
 // Close stops accepting. Connections end with their client or broker.
-func (l *DelayedLink) Close() {
+func (l *delayedLink) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, proxy := range l.proxies {
