@@ -59,9 +59,12 @@ func TestOrderedLeasesAndDeadLettersDoNotRereadTheBatch(t *testing.T) {
 	put(t, p, largeBatch(t, protocol.Prelude{}))
 	cost.readBytes.Store(0)
 	const n = 200
+	// Each round of dead letters reads the frame, and the scheduler would decide how many rounds there are.
+	release := b.rt.DeadLetters.Hold()
 	for range n {
 		settle(t, w, protocol.SettleDead, lease(t, w, 1)[0], 0)
 	}
+	release()
 	require.False(t, b.Bury(t.Context()))
 	require.EqualValues(t, n, account(t, p, "g").Dead)
 	require.Less(t, cost.readBytes.Load()/n, int64(4<<10))
