@@ -54,16 +54,16 @@ type RedriveStats struct {
 	Cancelled uint64 // cancelled jobs and steps of cancelled flows, which remain dead letters
 }
 
-// Redrive returns each dead letter to the queue or group that failed it, whatever its filter is. The topic's other
-// queues, groups and readers do not get the copy. It is published to the original partition, with the key, value,
-// headers and lane, and the counter header x-redriven unless that would make the message too large. If the partition no
-// longer exists, one is chosen as for a new message.
+// Redrive returns each dead letter to the queue or group that failed it. The topic's other queues, groups and readers
+// do not get the copy. It is published to the original partition, with the key, value, headers and lane, and the
+// counter header x-redriven unless that would make the message too large. If the partition no longer exists, one is
+// chosen as for a new message.
 //
 // A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
 // Cancelled jobs and steps of cancelled flows are skipped, unless Into names another topic.
 //
 // A letter is removed only if the queue that failed it gets the copy. It is an error and stays if that queue no longer
-// exists. With Into, one queue of that topic must get the copy, unless it has none.
+// exists, or if its filter excludes the copy. With Into, one queue of that topic must get the copy, unless it has none.
 //
 // A letter is removed and its copy is stored in one transaction, so no crash loses it or moves it twice. A letter of
 // about 4 MiB or more, or one that exceeds max_message_bytes, does not fit a transaction. It is removed once its copy is

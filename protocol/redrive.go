@@ -85,8 +85,8 @@ func (p *Prelude) HiddenFromReaders() bool {
 	return addressed && p.Ticket&queueOnlyTicket != 0 || p.forGroup()
 }
 
-// RedriveFor marks the frame as a redrive for all subscriptions, which the named one gets whatever its filter is. The
-// broker refuses the frame if the topic has no such subscription.
+// RedriveFor marks the frame as a redrive for all subscriptions, which must reach the named one. The broker refuses
+// the frame if the topic has no such subscription, or if its filter excludes a message.
 func (p *Prelude) RedriveFor(subscription string) {
 	p.Flags, p.Ticket = p.Flags|FlagTicket, nameTicket(allAndName, subscription)
 }
