@@ -54,7 +54,7 @@ func (list *predecessors) add(q *queueState) {
 	if q.spec.Settings.Get(protocol.SettingDisconnectTimeout) != 0 {
 		p.floor, p.finished = q.machine.Floor(), q.finishedAfterFloor()
 	}
-	cancelled := slices.Concat(list.named(p.name).cancelled, q.flows.Batches.CancelledDeaths())
+	cancelled := slices.Concat(list.named(p.name).cancelled, q.flows.Batches.CancelledByRemoval(q.machine))
 	slices.Sort(cancelled)
 	p.cancelled = cancelled[max(0, len(cancelled)-flowstate.MaxDeadSteps):]
 

@@ -140,3 +140,48 @@ func TestCancellationsOutlastARewindAndTheRemovalOfTheirQueue(t *testing.T) {
 		}
 	})
 }
+
+func TestACallbackIsCancelledIfItsQueueIsRemovedBeforeItsPartsSucceed(t *testing.T) {
+	failPart := func(s flowSite) {
+		s.take("a", "part", dying)
+		require.Empty(s, s.drain("a"), "the callback becomes a dead letter")
+	}
+	for name, c := range map[string]struct {
+		beforeRemoval func(flowSite)
+		runs          []string
+		cancelled     uint64
+	}{
+		"the part is dead": {failPart, []string{"part"}, 1},
+		"the part is redriven, and waits": {func(s flowSite) {
+			failPart(s)
+			stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Limit: 1})
+			require.NoError(s, err)
+			require.EqualValues(s, 1, stats.Redriven)
+		}, nil, 1},
+		"the part has succeeded after a redrive": {func(s flowSite) {
+			failPart(s)
+			s.redriveAll()
+			s.take("a", "part", succeeding)
+			s.take("a", "callback", dying)
+		}, []string{"callback"}, 0},
+		"only the callback has failed": {func(s flowSite) {
+			s.take("a", "part", succeeding)
+			s.take("a", "callback", dying)
+		}, []string{"callback"}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFlowSite(t, 1, client.Retain(), func(s flowSite) {
+				s.enqueue("a", step("first"))
+				s.take("a", "first", batching(step("part")))
+				c.beforeRemoval(s)
+				testenv.Sleep(time.Second)
+				require.NoError(s, s.cl.DeleteSubscription(s.Context(), "a", "q"))
+				s.addQueue("q")
+				stats, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{})
+				require.NoError(s, err)
+				require.Equal(s, c.runs, s.drain("q"))
+				require.Equal(s, c.cancelled, stats.Cancelled)
+			})
+		})
+	}
+}

@@ -216,17 +216,27 @@ func (t *Table) ExpectsCopies() bool {
 	return t != nil && uint64(len(t.dead.byOffset)) > t.dead.byAddress
 }
 
-// CancelledDeaths returns the offsets of the dead jobs that must not be redriven, in no order.
-func (t *Table) CancelledDeaths() (offsets []uint64) {
+// CancelledByRemoval returns, in no order, the offsets of the dead jobs that must not be redriven once the queue is
+// removed. Besides the cancelled ones, those are the callbacks that still need a part, because no later queue could
+// make them wait for it.
+func (t *Table) CancelledByRemoval(jobs Jobs) (offsets []uint64) {
 	if t == nil {
 		return nil
 	}
 	for offset, s := range t.dead.byOffset {
-		if t.dead.cancellation(s) != "" {
+		if t.dead.cancellation(s) != "" || s.unredriven() > 0 && t.needsPart(s.CallbackOf, jobs) {
 			offsets = append(offsets, offset)
 		}
 	}
 	return offsets
+}
+
+// needsPart reports whether the batch of parent has a part that is dead, or was redriven and has not ended.
+func (t *Table) needsPart(parent uint64, jobs Jobs) bool {
+	l, b := t.dead.lineages[parent], t.open[parent]
+	hasDeadPart := l != nil && l.failed > 0
+	hasRedrivenPart := b != nil && b.Stage == Reopened && b.Unfinished(jobs) > 0
+	return hasDeadPart || hasRedrivenPart
 }
 
 // ApplyDeadSteps applies a DEAD_STEPS record: it forgets as many old steps as the record says, and remembers the new
