@@ -82,6 +82,8 @@ func (pair *deadLetterPair) follow(q *queueState, items []protocol.Settled) {
 		switch {
 		// The letter was redriven or dropped. Its reason says which, and is passed on.
 		case it.Verb == protocol.SettledAcked && q == pair.letters:
+		// A newer letter of the same job has replaced it.
+		case queue.CauseOf(it) == queue.CauseReplaced && q == pair.letters:
 		// The letter has moved to the next dead-letter queue.
 		case it.Verb == protocol.SettledDead && pair.passesOn(q):
 		case it.Verb == protocol.SettledAcked, it.Verb == protocol.SettledExpired && strings.HasPrefix(reason, queue.ReasonPurged):

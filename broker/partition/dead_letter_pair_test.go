@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/partition/letters"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/settingrules"
@@ -48,6 +49,17 @@ func TestALetterThatOneQueueOfThePairRemovesLeavesBoth(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAReplacedLetterLeavesBothQueues(t *testing.T) {
+	withInterruptions(t, func(r *running, interrupt func(*running)) {
+		r.addDeadLetterPair(protocol.SubscriptionSpec{})
+		require.NoError(r, letterHost{r.p}.Replace(r.Context(), []letters.Replacement{{Earlier: 0, By: 1}}))
+		r.requireInBothQueues(1, 2)
+		r.act(protocol.OpMessagePurge, settingrules.DeadLetterQueue, 2) // it commits the replacement too
+		interrupt(r)
+		r.requireInBothQueues(1)
+	})
 }
 
 func TestDroppingALeasedLetterFreesItsKeyForSQSConsumers(t *testing.T) {
