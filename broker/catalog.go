@@ -654,8 +654,11 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	// Compressed frames stay in the logs after compress is turned off, so this flag is never cleared.
 	s.EverCompressed = s.Compress || old.EverCompressed
 	s.GrownAt, s.GrownFrom = old.GrownAt, old.GrownFrom
+	if movesKeys(old, &s) {
+		s.GrownAt = ids.GrowthTime(t.broker.rt.Time)
+	}
 	if s.Partitions > old.Partitions {
-		s.GrownAt, s.GrownFrom = ids.GrowthTime(t.broker.rt.Time), old.Partitions
+		s.GrownFrom = old.Partitions
 	}
 	if err == nil && s.Partitions < old.Partitions {
 		err = code.AtTopic(t.name, fmt.Errorf("%w: %d to %d", code.ErrFewerPartitions, old.Partitions, s.Partitions))

@@ -359,7 +359,7 @@ func (m *clusterNode) alterTopic(name string, changes *settingrules.TopicDefinit
 		settings = slices.DeleteFunc(slices.Clone(settings), func(v protocol.Setting) bool { return v.ID == protocol.SettingCompress })
 	}
 	c := meta.AlterTopic{ID: t.id, Settings: settings, RemoveLabels: changes.Remove, Labels: changes.Set, MaxPartitions: m.live.Load().Partitions}
-	if s.Partitions > t.Settings().Partitions {
+	if movesKeys(t.Settings(), &s) {
 		c.GrownAt = s.GrownAt
 	}
 	if err := m.propose(ctx, name, meta.Command{AlterTopic: &c}); err != nil {

@@ -23,7 +23,7 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings, accepted settingr
 	}
 	s, err := t.altered(changes)
 	// Pass invalid changes, which Alter reports, and changes that move no key to another partition.
-	if err != nil || s.Partitions == t.Settings().Partitions && (s.KeyHash == t.Settings().KeyHash || s.Partitions == 1) {
+	if err != nil || !movesKeys(t.Settings(), &s) {
 		return nil
 	}
 	for _, p := range t.Partitions() {
@@ -32,6 +32,11 @@ func (t *Topic) CheckRerouting(changes protocol.TopicSettings, accepted settingr
 		}
 	}
 	return nil
+}
+
+// movesKeys reports whether a change of settings sends some keys to other partitions.
+func movesKeys(before, after *Settings) bool {
+	return after.Partitions > before.Partitions || after.KeyHash != before.KeyHash && after.Partitions > 1
 }
 
 // checkReroutingOf is CheckRerouting for one partition, and the settings s after the change.

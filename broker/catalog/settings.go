@@ -34,9 +34,10 @@ type Settings struct {
 	IDWindow time.Duration // 0 = message IDs are not checked
 	MaxIDs   int           // of a partition; see IDLimit
 
-	// GrownAt is when the topic last gained partitions, in ns since 1970, or 0. It is not in List, because nobody sets it.
+	// GrownAt is when the topic last moved its keys, by gaining partitions or by another KeyHash, in ns since 1970, or
+	// 0. It is not in List, because nobody sets it.
 	GrownAt int64
-	// GrownFrom is how many partitions it had before that, or 0 if that is unknown, as after a restore.
+	// GrownFrom is how many partitions it had before it last gained some, or 0 if that is unknown, as after a restore.
 	GrownFrom int
 
 	Replicas int // in a cluster; 0 = not set, as for a topic of a standalone broker

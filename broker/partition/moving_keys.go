@@ -163,8 +163,8 @@ func (p *Core) publishedSince(since int64) bool {
 	return err == nil && first < p.log.Visible().Offset && !p.log.ClockAhead()
 }
 
-// keyMovedSince reports whether the topic has gained partitions since a time, in ns since 1970, and has sent a key to
-// another partition than this one before or after its last growth.
+// keyMovedSince reports whether the topic has gained partitions or changed its hash since a time, in ns since 1970, and
+// the present hash sends a key to another partition than this one, before or after the last growth.
 func (p *Core) keyMovedSince(key []byte, since int64) bool {
 	s := p.topic.Settings()
 	if s.GrownAt <= since {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -123,4 +124,35 @@ func TestARedriveUnderLatestIsRefusedIfItsKeyHasMoved(t *testing.T) {
 		require.Equal(s, []string{"stays"}, s.drain("a"))
 		require.EqualValues(s, 1, s.waitingLetters())
 	})
+}
+
+func TestARedriveUnderLatestIsRefusedIfAnotherHashHasMovedItsKey(t *testing.T) {
+	// keyIn returns a key that murmur2 sends to partition 0, and crc32 to the given one.
+	keyIn := func(partition uint32) string {
+		for n := 0; ; n++ {
+			key := []byte(strconv.Itoa(n))
+			if protocol.KeyHashMurmur2.Partition(key, 2) == 0 && protocol.KeyHashCRC32.Partition(key, 2) == partition {
+				return string(key)
+			}
+		}
+	}
+	for _, nodes := range []int{1, 3} {
+		onFlowSite(t, nodes, client.Latest(), func(s flowSite) {
+			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}}
+			_, err := s.cl.AlterTopic(s.Context(), "a", settings)
+			require.NoError(s, err)
+			testenv.Sleep(10 * time.Second)
+			for partition, value := range []string{"stays", "moves"} {
+				s.enqueue("a", stepWithKey(value, keyIn(uint32(partition))))
+				s.take("a", value, dying)
+			}
+			testenv.Sleep(10 * time.Second)
+			settings = protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: uint64(protocol.KeyHashCRC32)}}
+			_, err = s.cl.AlterTopic(s.Context(), "a", settings)
+			require.NoError(s, err)
+			s.redriveAll()
+			require.Equal(s, []string{"stays"}, s.drain("a"))
+			require.EqualValues(s, 1, s.waitingLetters())
+		})
+	}
 }

@@ -75,7 +75,7 @@ type AlterTopic struct {
 	RemoveLabels []string          `json:"remove_labels,omitempty"`
 	Labels       map[string]string `json:"labels,omitempty"`
 
-	// GrownAt is the time of the proposal if it adds partitions.
+	// GrownAt is the time of the proposal if it adds partitions or changes key_hash.
 	GrownAt int64 `json:"grown_at,omitempty"`
 }
 

@@ -151,8 +151,8 @@ type Topic struct {
 	Labels        map[string]map[string]string `json:"labels,omitempty"`        // a settingrules.LabelTable
 	Schemas       []schemawire.Version         `json:"schemas,omitempty"`       // a schemawire.History
 	Deleting      bool                         `json:"deleting,omitempty"`      // marked by MarkTopic
-	GrownAt       int64                        `json:"grown_at,omitempty"`      // when it last gained partitions, in ns since 1970
-	GrownFrom     int                          `json:"grown_from,omitempty"`    // its partitions before; 0 = unknown
+	GrownAt       int64                        `json:"grown_at,omitempty"`      // when it last moved its keys, in ns since 1970
+	GrownFrom     int                          `json:"grown_from,omitempty"`    // its partitions before it last grew; 0 = unknown
 }
 
 // Subscription returns the subscription with a name, or nil.
