@@ -86,6 +86,56 @@ func TestACallerReadsOnlyItsOwnAnswers(t *testing.T) {
 	})
 }
 
+func TestACallerReadsNoResultOfAnotherQueue(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		ctx := t.Context()
+		root := s.as("root", password)
+		root.topic("t", 1)
+		root.ok("POST /v1/topics/t/queues", `{"name":"other"}`)
+		defer answerRepetitions(t, s.admin)()
+		rule := access.Rule{Name: "app", Resource: access.ResourceGroup, Pattern: "other", Rights: access.RightsOf(protocol.RightDescribe)}
+		require.NoError(t, s.admin.PutRule(ctx, rule))
+
+		// Both queues get the call, but only q has a result.
+		caller := s.broker.Client(client.User("app", password))
+		other, err := caller.Queue("t", "other")
+		require.NoError(t, err)
+		waiting, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err = repetitions.Ask(waiting, other, repetition{"c", 2000})
+		require.Error(t, err)
+		read := jobwire.ResultRead{Queue: jobwire.Queue{Name: "q"}}
+		for call, err := range s.admin.Read(ctx, "t", client.From(protocol.Start)) {
+			require.NoError(t, err)
+			id, _ := call.Headers.Get(protocol.IDHeader)
+			read.CallID = string(id)
+			break
+		}
+		lookup := jobwire.Lookups{Queue: read.Queue, Search: jobwire.WithDetails, Jobs: []jobwire.Selector{{Offset: 0}}}
+		var found jobwire.Findings
+		require.NoError(t, raw.Of(s.admin).Ask(ctx, protocol.OpJobLookup, "t", &lookup, &found))
+		read.Index = found.Jobs[0].ResultIndex
+
+		require.NoError(t, raw.Of(s.admin).Ask(ctx, protocol.OpJobResult, "t", &read, new(jobwire.ResultPage)))
+		require.ErrorIs(t, raw.Of(caller).Ask(ctx, protocol.OpJobResult, "t", &read, new(jobwire.ResultPage)), protocol.Denied)
+		read.Name = "other"
+		require.ErrorIs(t, raw.Of(caller).Ask(ctx, protocol.OpJobResult, "t", &read, new(jobwire.ResultPage)), protocol.UnknownJob)
+	})
+}
+
+func TestAFailedCallReachesItsCallerFromAQueueThatNeverSkips(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"ordered":true,"max_attempts":0}}`)
+		defer answerRepetitions(t, a.broker.Client())()
+		a.do("POST"+q+"/ask?key=k", `{"Times":-1}`).problem(424, "CALL_FAILED", "too few")
+		a.do("POST"+q+"/ask?key=k&max_attempts=2", `{"Times":-1}`).problem(424, "CALL_FAILED", "too few")
+		a.ok("GET"+q+"/job?offset=0").has("attempts", "1")
+		a.ok("GET"+q+"/job?offset=1").has("attempts", "2")
+		require.EqualValues(t, "cc", a.ok("POST"+q+"/ask?key=k", `{"Text":"c","Times":2}`).body)
+	})
+}
+
 func TestACancelledCallDoesNotRun(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)

@@ -41,17 +41,14 @@ func (q *queueState) attemptLimits(c *logread.Cursor) queue.LimitReader {
 			return nil, q.part.partLog.At(c.Err)
 		}
 		c.Reader = q.state.reader()
+		config := q.machine.Config()
 		limits := make([]uint16, end-base)
 		for offset := base; offset < end; offset++ {
 			record := c.At(offset)
 			if mayPass(c.Err) {
 				return nil, q.part.partLog.At(c.Err)
 			}
-			limit := flow.MaxAttempts(record.Headers)
-			if limit == 0 && c.IsCall(&record, q.spec.Name) { // its caller waits to hear of the failure
-				limit = 1
-			}
-			limits[offset-base] = limit
+			limits[offset-base] = config.OwnLimit(flow.MaxAttempts(record.Headers), c.IsCall(&record, q.spec.Name))
 		}
 		return func(offset uint64) uint16 { return limits[offset-base] }, nil
 	}

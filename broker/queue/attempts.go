@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/settingrules"
 )
 
-// AttemptLimits returns a message's own limit on attempts, or 0 if it has none; see Config.AttemptLimit. It is
+// AttemptLimits returns a message's own limit on attempts, or 0 if it has none; see Config.OwnLimit. It is
 // called only for messages that fail. nil = no message has one.
 type AttemptLimits func(offset uint64) uint16
 
@@ -71,17 +71,32 @@ func purposeOf(topic string, spec *protocol.SubscriptionSpec) purpose {
 	return forJobs
 }
 
-// AttemptLimit returns the limit on attempts of a message whose own limit is own. In the argument and the result, 0
+// OwnLimit returns a message's own limit on attempts, given the one in its header. In the argument and the result,
+// 0 means no limit.
+//
+// An ordered queue without a limit ignores the header, so that it never skips a job. A call is skipped anyway once it
+// expires, and its caller waits to hear of the failure, so it has a limit in every queue.
+func (c *Config) OwnLimit(header uint16, isCall bool) uint16 {
+	neverSkips := c.Ordered && c.MaxAttempts == 0
+	switch {
+	case isCall:
+		return max(header, 1)
+	case neverSkips:
+		return 0
+	}
+	return header
+}
+
+// AttemptLimit returns the limit on attempts of a message whose OwnLimit is own. In the argument and the result, 0
 // means no limit.
 //
 // A publisher does not know every queue of its topic, so a message can lower a limit that a queue has chosen, but not
 // raise it. The stored settings do not show whether a user asked for the default value, so a queue with the default
 // counts as having chosen no limit.
 func (c *Config) AttemptLimit(own uint16) uint16 {
-	neverSkips := c.Ordered && c.MaxAttempts == 0
 	isDefault := c.MaxAttempts == defaultMaxAttempts || c.purpose == forTasks && c.MaxAttempts == taskMaxAttempts
 	switch {
-	case own == 0, neverSkips, c.purpose == forDeadLetters:
+	case own == 0, c.purpose == forDeadLetters:
 		return c.MaxAttempts
 	case c.MaxAttempts == 0, isDefault:
 		return own

@@ -42,3 +42,10 @@ func TestATaskRaisesTheDefaultLimitOfItsQueue(t *testing.T) {
 	require.EqualValues(t, 19, limit("workers", 19))
 	require.EqualValues(t, 20, limit("payments", 20))
 }
+
+func TestOnlyACallHasItsOwnLimitInAQueueThatNeverSkips(t *testing.T) {
+	c := Config{Ordered: true}
+	require.Zero(t, c.AttemptLimit(c.OwnLimit(3, false)))
+	require.EqualValues(t, 3, c.AttemptLimit(c.OwnLimit(3, true)))
+	require.EqualValues(t, 1, c.AttemptLimit(c.OwnLimit(0, true)))
+}

@@ -98,6 +98,9 @@ func New(generation uint32, start uint64, c Config) *Queue {
 	return q
 }
 
+// Config returns the settings.
+func (q *Queue) Config() Config { return q.c }
+
 // SetConfig changes the settings for later decisions. Existing leases and retry delays keep their deadlines.
 func (q *Queue) SetConfig(c Config) {
 	before := q.c.keyRules()

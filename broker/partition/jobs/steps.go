@@ -279,7 +279,7 @@ func searchOutput(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwi
 // in consecutive RESULT records from m.Index on, which the client got with the job's status. The record must name the
 // job, so that a wrong index returns nothing.
 //
-// Errors: protocol.UnknownJob; those of the log and of ctx.
+// Errors: protocol.UnknownJob; for a call, protocol.UnknownSubscription; those of the log and of ctx.
 func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jobwire.ResultPage, err error) {
 	log, err := x.log.Ready() // a committed result does not change, so any leader may answer
 	if err != nil {
@@ -287,7 +287,7 @@ func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jo
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
-	if err := x.checkCallID(frames, m); err != nil {
+	if err := x.checkCall(ctx, frames, m); err != nil {
 		return page, err
 	}
 	f, err := frames.Read(m.Index + uint64(m.From/flow.ResultChunk))
@@ -306,9 +306,9 @@ func (x *Finder) ReadResult(ctx context.Context, m *jobwire.ResultRead) (page jo
 	return page, x.unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
 }
 
-// checkCallID refuses a request that gives a call ID which the job does not have. Knowing that ID may be the client's
-// only right to read the result.
-func (x *Finder) checkCallID(frames *storage.FrameReader, m *jobwire.ResultRead) error {
+// checkCall refuses a request with a call's ID unless its job has that ID, and has that result in the queue that it
+// names. Knowing that ID may be the client's only right to read the result.
+func (x *Finder) checkCall(ctx context.Context, frames *storage.FrameReader, m *jobwire.ResultRead) error {
 	if m.CallID == "" {
 		return nil
 	}
@@ -319,6 +319,15 @@ func (x *Finder) checkCallID(frames *storage.FrameReader, m *jobwire.ResultRead)
 	}
 	if id, _ := call.Headers.Get(protocol.IDHeader); string(id) != m.CallID {
 		return x.unknown("has no call with that ID at offset %d", m.Offset)
+	}
+	// A RESULT record names no queue, and every queue of the topic gets the call.
+	lookup := jobwire.Lookups{Queue: m.Queue, Search: jobwire.WithDetails, Jobs: []jobwire.Selector{{Offset: m.Offset}}}
+	found, err := x.LookUp(ctx, &lookup)
+	if err != nil {
+		return err
+	}
+	if found[0].ResultIndex != m.Index {
+		return x.unknown("has no such result of offset %d in the queue %s", m.Offset, m.Name)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/concurrent"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/flow"
+	"github.com/millrace-mq/millrace/protocol/jobwire"
 	"github.com/millrace-mq/millrace/protocol/rpc"
 )
 
@@ -340,7 +341,7 @@ func (x *executor) printOutcome(d *client.Delivery, exit int, outcome, reason st
 	}
 	config := x.w.config.Load()
 	attempt := fmt.Sprintf("attempt %d", d.Attempt)
-	if limit := attemptLimit(config, d); limit > 0 {
+	if limit := x.w.attemptLimit(config, d); limit > 0 {
 		attempt += fmt.Sprintf("/%d", limit)
 	}
 	switch outcome {
@@ -376,17 +377,19 @@ func (w *worker) lastAttempt(ctx context.Context, d *client.Delivery) bool {
 	if info, err := w.client.DescribeSubscription(ctx, w.c.Args[0], w.o.queue.name); err == nil {
 		w.remember(info)
 	}
-	limit := attemptLimit(w.config.Load(), d)
+	limit := w.attemptLimit(w.config.Load(), d)
 	return limit > 0 && d.Attempt >= limit
 }
 
 // attemptLimit returns the limit on attempts that applies to the job. 0 means none, or that it is not known.
-func attemptLimit(config *queue.Config, d *client.Delivery) int {
+func (w *worker) attemptLimit(config *queue.Config, d *client.Delivery) int {
 	own := flow.MaxAttempts(d.Headers)
 	if config == nil {
 		return int(own)
 	}
-	return int(config.AttemptLimit(own))
+	asked, _ := d.Headers.Get(jobwire.HeaderCall)
+	isCall := string(asked) == w.o.queue.name
+	return int(config.AttemptLimit(config.OwnLimit(own, isCall)))
 }
 
 // backoffText says when a job is retried after the given failed attempt: " in 5s", or " within 5s" if the queue's
