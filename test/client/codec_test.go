@@ -177,3 +177,15 @@ func TestTypedTableDropsAndListsAnUndecodableValue(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.String(), "cannot decode"))
 	})
 }
+
+func TestTypedCallWithoutAHandlerIsRefusedByWork(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, _ := loggedClient(t, 1)
+		q, err := c.Queue("t", "q")
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		var echo client.Call[string, string]
+		require.ErrorIs(t, q.Work(ctx, 1, echo.Handler(nil)), protocol.BadRequest)
+	})
+}
