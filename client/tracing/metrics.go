@@ -25,7 +25,7 @@ import (
 // publishes pending, only a random sample of further ones is timed.
 const (
 	maxAllTimed = 1000
-	timedOneIn  = 32
+	timedOneIn  = 128
 )
 
 // maxTargets bounds the attributes that are kept for reuse. It is the SDK's default limit on a metric's series.
