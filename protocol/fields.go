@@ -41,6 +41,15 @@ func (f *Fields) Done(what string) error { return f.c.done(what) }
 // AppendStr appends a u16 length and the bytes. The caller must limit their length.
 func AppendStr(dst []byte, s string) []byte { return appendString(dst, s) }
 
+// Resize returns a list of n items for a decoder to overwrite. It reuses list if that is large enough, and otherwise
+// allocates exactly n items, because the peer chooses the count. A nil list stays nil if n is 0.
+func Resize[S ~[]T, T any](list S, n int) S {
+	if n > cap(list) {
+		return make(S, n)
+	}
+	return list[:n]
+}
+
 // Room ensures that an empty list has capacity for n items, and returns n. Growing by append could use twice the
 // memory, for a count that the peer controls.
 func Room[T any](list *[]T, n int) int {

@@ -9,58 +9,37 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *TopicCompact) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicCompact) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TOPIC_COMPACT")
-}
-
-func (m *TopicCompact) appendTo(dst []byte) []byte {
+func (m *TopicCompact) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	return dst
 }
 
-func (m *TopicCompact) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TopicCompact) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TopicCompact{}
 	m.Partition = r.u32()
+	return r.done("TOPIC_COMPACT")
 }
 
 // AppendTo appends the message to dst.
-func (m *TopicTrim) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicTrim) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TOPIC_TRIM")
-}
-
-func (m *TopicTrim) appendTo(dst []byte) []byte {
+func (m *TopicTrim) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = m.To.appendTo(dst)
 	return dst
 }
 
-func (m *TopicTrim) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TopicTrim) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TopicTrim{}
 	m.Partition = r.u32()
 	m.To.decode(r)
+	return r.done("TOPIC_TRIM")
 }
 
 // AppendTo appends the message to dst.
-func (m *CleanupReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *CleanupReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("cleanup reply")
-}
-
-func (m *CleanupReply) appendTo(dst []byte) []byte {
+func (m *CleanupReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -78,13 +57,11 @@ func (m *CleanupReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *CleanupReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *CleanupReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = CleanupReply{}
-	if n := r.count(MaxPartitions, 59); n > cap(m.Items) {
-		m.Items = make([]CleanupItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 59))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
@@ -98,6 +75,7 @@ func (m *CleanupReply) decode(r *cursor) {
 		itemI.Records = r.u64()
 		itemI.Freed = r.u64()
 	}
+	return r.done("cleanup reply")
 }
 
 func (m *groupOffsets) appendTo(dst []byte) []byte {
@@ -113,11 +91,7 @@ func (m *groupOffsets) appendTo(dst []byte) []byte {
 
 func (m *groupOffsets) decode(r *cursor) {
 	*m = groupOffsets{}
-	if n := r.count(MaxDataFrame, 14); n > cap(m.Positions) {
-		m.Positions = make([]GroupOffset, n)
-	} else {
-		m.Positions = m.Positions[:n]
-	}
+	m.Positions = Resize(m.Positions, r.count(MaxDataFrame, 14))
 	for i := range m.Positions {
 		itemI := &m.Positions[i]
 		itemI.Group = r.str()
@@ -151,16 +125,7 @@ func (m *Error) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *FilterRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *FilterRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("FILTER record")
-}
-
-func (m *FilterRecord) appendTo(dst []byte) []byte {
+func (m *FilterRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint64(dst, m.Base)
 	dst = binary.BigEndian.AppendUint32(dst, m.Records)
@@ -168,25 +133,19 @@ func (m *FilterRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *FilterRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *FilterRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = FilterRecord{}
 	m.Generation = r.u32()
 	m.Base = r.u64()
 	m.Records = r.u32()
 	m.Passed = r.str()
+	return r.done("FILTER record")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupHeld) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupHeld) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("list of partitions")
-}
-
-func (m *GroupHeld) appendTo(dst []byte) []byte {
+func (m *GroupHeld) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -197,14 +156,17 @@ func (m *GroupHeld) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *GroupHeld) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("list of partitions")
+}
+
 func (m *GroupHeld) decode(r *cursor) {
 	*m = GroupHeld{}
 	m.Topic = r.str()
-	if n := r.count(MaxGroupHeld, 8); n > cap(m.Items) {
-		m.Items = make([]GroupPartition, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupHeld, 8))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
@@ -213,16 +175,7 @@ func (m *GroupHeld) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupAssigned) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupAssigned) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("list of assigned partitions")
-}
-
-func (m *GroupAssigned) appendTo(dst []byte) []byte {
+func (m *GroupAssigned) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -234,14 +187,17 @@ func (m *GroupAssigned) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *GroupAssigned) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("list of assigned partitions")
+}
+
 func (m *GroupAssigned) decode(r *cursor) {
 	*m = GroupAssigned{}
 	m.Topic = r.str()
-	if n := r.count(MaxGroupPush, 16); n > cap(m.Items) {
-		m.Items = make([]GroupStart, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupPush, 16))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
@@ -251,16 +207,7 @@ func (m *GroupAssigned) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupJoin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupJoin) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_JOIN")
-}
-
-func (m *GroupJoin) appendTo(dst []byte) []byte {
+func (m *GroupJoin) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint32(dst, m.SessionMillis)
@@ -273,49 +220,35 @@ func (m *GroupJoin) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Held)))
 	for i := range m.Held {
 		itemI := &m.Held[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *GroupJoin) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupJoin) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupJoin{}
 	m.Flags = r.u16()
 	m.Member = r.u64()
 	m.SessionMillis = r.u32()
 	m.Instance = r.str()
 	m.Client = r.str()
-	if n := r.count(MaxGroupTopics, 2); n > cap(m.Topics) {
-		m.Topics = make([]string, n)
-	} else {
-		m.Topics = m.Topics[:n]
-	}
+	m.Topics = Resize(m.Topics, r.count(MaxGroupTopics, 2))
 	for i := range m.Topics {
 		m.Topics[i] = r.str()
 	}
-	if n := r.count(MaxGroupTopics, 6); n > cap(m.Held) {
-		m.Held = make([]GroupHeld, n)
-	} else {
-		m.Held = m.Held[:n]
-	}
+	m.Held = Resize(m.Held, r.count(MaxGroupTopics, 6))
 	for i := range m.Held {
 		itemI := &m.Held[i]
 		itemI.decode(r)
 	}
 	m.afterDecode(r)
+	return r.done("GROUP_JOIN")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupPush) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupPush) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_JOIN push")
-}
-
-func (m *GroupPush) appendTo(dst []byte) []byte {
+func (m *GroupPush) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Sequence)
 	dst = binary.BigEndian.AppendUint64(dst, m.Epoch)
 	dst = binary.BigEndian.AppendUint32(dst, m.SessionMillis)
@@ -325,22 +258,24 @@ func (m *GroupPush) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Lost)))
 	for i := range m.Lost {
 		itemI := &m.Lost[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Revoke)))
 	for i := range m.Revoke {
 		itemI := &m.Revoke[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Assign)))
 	for i := range m.Assign {
 		itemI := &m.Assign[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *GroupPush) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupPush) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupPush{}
 	m.Sequence = r.u64()
 	m.Epoch = r.u64()
@@ -348,145 +283,99 @@ func (m *GroupPush) decode(r *cursor) {
 	m.HeartbeatMillis = r.u32()
 	m.GraceMillis = r.u32()
 	m.HandoffMillis = r.u32()
-	if n := r.count(MaxGroupPush, 6); n > cap(m.Lost) {
-		m.Lost = make([]GroupHeld, n)
-	} else {
-		m.Lost = m.Lost[:n]
-	}
+	m.Lost = Resize(m.Lost, r.count(MaxGroupPush, 6))
 	for i := range m.Lost {
 		itemI := &m.Lost[i]
 		itemI.decode(r)
 	}
-	if n := r.count(MaxGroupPush, 6); n > cap(m.Revoke) {
-		m.Revoke = make([]GroupHeld, n)
-	} else {
-		m.Revoke = m.Revoke[:n]
-	}
+	m.Revoke = Resize(m.Revoke, r.count(MaxGroupPush, 6))
 	for i := range m.Revoke {
 		itemI := &m.Revoke[i]
 		itemI.decode(r)
 	}
-	if n := r.count(MaxGroupPush, 6); n > cap(m.Assign) {
-		m.Assign = make([]GroupAssigned, n)
-	} else {
-		m.Assign = m.Assign[:n]
-	}
+	m.Assign = Resize(m.Assign, r.count(MaxGroupPush, 6))
 	for i := range m.Assign {
 		itemI := &m.Assign[i]
 		itemI.decode(r)
 	}
 	m.afterDecode(r)
+	return r.done("GROUP_JOIN push")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupHeartbeat) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupHeartbeat) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_HEARTBEAT")
-}
-
-func (m *GroupHeartbeat) appendTo(dst []byte) []byte {
+func (m *GroupHeartbeat) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint64(dst, m.Sequence)
 	dst = append(dst, bit.Of[uint8](m.Told))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Held)))
 	for i := range m.Held {
 		itemI := &m.Held[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *GroupHeartbeat) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupHeartbeat) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupHeartbeat{}
 	m.Member = r.u64()
 	m.Sequence = r.u64()
 	m.Told = r.u8() != 0
-	if n := r.count(MaxGroupTopics, 6); n > cap(m.Held) {
-		m.Held = make([]GroupHeld, n)
-	} else {
-		m.Held = m.Held[:n]
-	}
+	m.Held = Resize(m.Held, r.count(MaxGroupTopics, 6))
 	for i := range m.Held {
 		itemI := &m.Held[i]
 		itemI.decode(r)
 	}
 	m.afterDecode(r)
+	return r.done("GROUP_HEARTBEAT")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupReleased) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupReleased) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_RELEASED")
-}
-
-func (m *GroupReleased) appendTo(dst []byte) []byte {
+func (m *GroupReleased) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *GroupReleased) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupReleased) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupReleased{}
 	m.Member = r.u64()
-	if n := r.count(MaxGroupTopics, 6); n > cap(m.Items) {
-		m.Items = make([]GroupHeld, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupTopics, 6))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
 	m.afterDecode(r)
+	return r.done("GROUP_RELEASED")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupSubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupSubscribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_SUBSCRIBE")
-}
-
-func (m *GroupSubscribe) appendTo(dst []byte) []byte {
+func (m *GroupSubscribe) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
-	dst = m.Subscribe.appendTo(dst)
+	dst = m.Subscribe.AppendTo(dst)
 	return dst
 }
 
-func (m *GroupSubscribe) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupSubscribe) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupSubscribe{}
 	m.Group = r.str()
 	m.Epoch = r.u32()
 	m.Subscribe.decode(r)
+	return r.done("GROUP_SUBSCRIBE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Commit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *Commit) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("COMMIT")
-}
-
-func (m *Commit) appendTo(dst []byte) []byte {
+func (m *Commit) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -498,34 +387,24 @@ func (m *Commit) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Commit) decode(r *cursor) {
+// Decode reads the message from src into m and reuses its memory.
+func (m *Commit) Decode(src []byte) error {
+	r := &cursor{b: src}
 	if b := r.take(int(r.u16())); string(b) != m.Group {
 		m.Group = string(b)
 	}
-	if n := r.count(MaxSettleItems, 16); n > cap(m.Items) {
-		m.Items = make([]GroupStart, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxSettleItems, 16))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
 		itemI.Epoch = r.u32()
 		itemI.Committed = r.u64()
 	}
+	return r.done("COMMIT")
 }
 
 // AppendTo appends the message to dst.
-func (m *Committed) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Committed) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("COMMITTED")
-}
-
-func (m *Committed) appendTo(dst []byte) []byte {
+func (m *Committed) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
@@ -534,30 +413,20 @@ func (m *Committed) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Committed) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Committed) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Committed{}
 	m.Group = r.str()
-	if n := r.count(MaxPartitions, 4); n > cap(m.Partitions) {
-		m.Partitions = make([]uint32, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = Resize(m.Partitions, r.count(MaxPartitions, 4))
 	for i := range m.Partitions {
 		m.Partitions[i] = r.u32()
 	}
+	return r.done("COMMITTED")
 }
 
 // AppendTo appends the message to dst.
-func (m *CommittedReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *CommittedReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("COMMITTED reply")
-}
-
-func (m *CommittedReply) appendTo(dst []byte) []byte {
+func (m *CommittedReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -568,32 +437,22 @@ func (m *CommittedReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *CommittedReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *CommittedReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = CommittedReply{}
-	if n := r.count(MaxPartitions, 16); n > cap(m.Items) {
-		m.Items = make([]GroupStart, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 16))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
 		itemI.Epoch = r.u32()
 		itemI.Committed = r.u64()
 	}
+	return r.done("COMMITTED reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Seek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Seek) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SEEK")
-}
-
-func (m *Seek) appendTo(dst []byte) []byte {
+func (m *Seek) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
@@ -605,33 +464,23 @@ func (m *Seek) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Seek) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Seek) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Seek{}
 	m.Group = r.str()
 	m.Flags = r.u16()
-	if n := r.count(MaxPartitions, 13); n > cap(m.Items) {
-		m.Items = make([]OffsetsItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 13))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
 		itemI.Position.decode(r)
 	}
+	return r.done("SEEK")
 }
 
 // AppendTo appends the message to dst.
-func (m *SeekReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SeekReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SEEK reply")
-}
-
-func (m *SeekReply) appendTo(dst []byte) []byte {
+func (m *SeekReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -642,32 +491,22 @@ func (m *SeekReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *SeekReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SeekReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SeekReply{}
-	if n := r.count(MaxPartitions, 20); n > cap(m.Items) {
-		m.Items = make([]SeekItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 20))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
 		itemI.Before = r.u64()
 		itemI.After = r.u64()
 	}
+	return r.done("SEEK reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *OwnerRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OwnerRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("OWNER record")
-}
-
-func (m *OwnerRecord) appendTo(dst []byte) []byte {
+func (m *OwnerRecord) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
@@ -675,25 +514,19 @@ func (m *OwnerRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *OwnerRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *OwnerRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = OwnerRecord{}
 	m.Group = r.str()
 	m.Member = r.u64()
 	m.Epoch = r.u32()
 	m.Instance = r.str()
+	return r.done("OWNER record")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupSummary) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupSummary) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("group")
-}
-
-func (m *GroupSummary) appendTo(dst []byte) []byte {
+func (m *GroupSummary) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Name)
 	dst = append(dst, uint8(m.Phase))
 	dst = binary.BigEndian.AppendUint32(dst, m.Members)
@@ -701,6 +534,13 @@ func (m *GroupSummary) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partitions)
 	dst = binary.BigEndian.AppendUint64(dst, m.Epoch)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *GroupSummary) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("group")
 }
 
 func (m *GroupSummary) decode(r *cursor) {
@@ -714,50 +554,31 @@ func (m *GroupSummary) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupListReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_LIST reply")
-}
-
-func (m *GroupListReply) appendTo(dst []byte) []byte {
+func (m *GroupListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *GroupListReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupListReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupListReply{}
 	m.More = r.u8() != 0
-	if n := r.count(MaxGroupItems, 23); n > cap(m.Items) {
-		m.Items = make([]GroupSummary, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupItems, 23))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.done("GROUP_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupDescribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupDescribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_DESCRIBE")
-}
-
-func (m *GroupDescribe) appendTo(dst []byte) []byte {
+func (m *GroupDescribe) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
@@ -765,26 +586,20 @@ func (m *GroupDescribe) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupDescribe) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupDescribe) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupDescribe{}
 	m.Member = r.u64()
 	m.Topic = r.str()
 	m.Partition = r.u32()
 	m.Limit = r.u32()
+	return r.done("GROUP_DESCRIBE")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupInfo) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupInfo) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_DESCRIBE reply")
-}
-
-func (m *GroupInfo) appendTo(dst []byte) []byte {
-	dst = m.Summary.appendTo(dst)
+func (m *GroupInfo) AppendTo(dst []byte) []byte {
+	dst = m.Summary.AppendTo(dst)
 	dst = binary.BigEndian.AppendUint64(dst, m.Targets)
 	dst = binary.BigEndian.AppendUint64(dst, m.Moves)
 	dst = binary.BigEndian.AppendUint64(dst, m.Granted)
@@ -823,7 +638,9 @@ func (m *GroupInfo) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupInfo) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupInfo) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupInfo{}
 	m.Summary.decode(r)
 	m.Targets = r.u64()
@@ -833,11 +650,7 @@ func (m *GroupInfo) decode(r *cursor) {
 	m.Failed = r.u64()
 	m.Expired = r.u64()
 	m.More = r.u8() != 0
-	if n := r.count(MaxGroupItems, 45); n > cap(m.Members) {
-		m.Members = make([]GroupMember, n)
-	} else {
-		m.Members = m.Members[:n]
-	}
+	m.Members = Resize(m.Members, r.count(MaxGroupItems, 45))
 	for i := range m.Members {
 		itemI := &m.Members[i]
 		itemI.Member = r.u64()
@@ -851,11 +664,7 @@ func (m *GroupInfo) decode(r *cursor) {
 		itemI.Owned = r.u32()
 		itemI.Topics = r.u32()
 	}
-	if n := r.count(MaxGroupItems, 59); n > cap(m.Partitions) {
-		m.Partitions = make([]GroupOwnership, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = Resize(m.Partitions, r.count(MaxGroupItems, 59))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.Topic = r.str()
@@ -869,39 +678,25 @@ func (m *GroupInfo) decode(r *cursor) {
 		itemI.Lag = r.u64()
 		itemI.LagMillis = r.u64()
 	}
+	return r.done("GROUP_DESCRIBE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupDeleted) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupDeleted) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_DELETE reply")
-}
-
-func (m *GroupDeleted) appendTo(dst []byte) []byte {
+func (m *GroupDeleted) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partitions)
 	return dst
 }
 
-func (m *GroupDeleted) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupDeleted) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupDeleted{}
 	m.Partitions = r.u32()
+	return r.done("GROUP_DELETE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupFailing) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupFailing) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_FAILING")
-}
-
-func (m *GroupFailing) appendTo(dst []byte) []byte {
+func (m *GroupFailing) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Member)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -920,14 +715,12 @@ func (m *GroupFailing) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupFailing) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupFailing) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupFailing{}
 	m.Member = r.u64()
-	if n := r.count(MaxGroupFailing, 43); n > cap(m.Items) {
-		m.Items = make([]GroupFailure, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupFailing, 43))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Topic = r.str()
@@ -941,19 +734,11 @@ func (m *GroupFailing) decode(r *cursor) {
 		itemI.SkipTo = r.u64()
 		itemI.OwnOffsets = r.u8() != 0
 	}
+	return r.done("GROUP_FAILING")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupDeadLetter) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupDeadLetter) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_DEAD_LETTER")
-}
-
-func (m *GroupDeadLetter) appendTo(dst []byte) []byte {
+func (m *GroupDeadLetter) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
@@ -965,7 +750,9 @@ func (m *GroupDeadLetter) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupDeadLetter) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupDeadLetter) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupDeadLetter{}
 	m.Partition = r.u32()
 	m.Group = r.str()
@@ -975,19 +762,11 @@ func (m *GroupDeadLetter) decode(r *cursor) {
 	m.AgeMillis = r.u64()
 	m.Holder = r.str()
 	m.Error = r.str()
+	return r.done("GROUP_DEAD_LETTER")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupDeadLetters) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupDeadLetters) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_DEAD_LETTERS")
-}
-
-func (m *GroupDeadLetters) appendTo(dst []byte) []byte {
+func (m *GroupDeadLetters) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
@@ -1003,17 +782,15 @@ func (m *GroupDeadLetters) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupDeadLetters) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupDeadLetters) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupDeadLetters{}
 	m.Partition = r.u32()
 	m.Group = r.str()
 	m.Epoch = r.u32()
 	m.Holder = r.str()
-	if n := r.count(MaxGroupLetters, 22); n > cap(m.Items) {
-		m.Items = make([]GroupLetter, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxGroupLetters, 22))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Offset = r.u64()
@@ -1021,19 +798,11 @@ func (m *GroupDeadLetters) decode(r *cursor) {
 		itemI.AgeMillis = r.u64()
 		itemI.Error = r.str()
 	}
+	return r.done("GROUP_DEAD_LETTERS")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupResume) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupResume) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_RESUME")
-}
-
-func (m *GroupResume) appendTo(dst []byte) []byte {
+func (m *GroupResume) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.Epoch)
@@ -1043,7 +812,9 @@ func (m *GroupResume) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupResume) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupResume) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupResume{}
 	m.Partition = r.u32()
 	m.Group = r.str()
@@ -1051,19 +822,11 @@ func (m *GroupResume) decode(r *cursor) {
 	m.Offset = r.u64()
 	m.From.Partition = r.u32()
 	m.From.Offset = r.u64()
+	return r.done("GROUP_RESUME")
 }
 
 // AppendTo appends the message to dst.
-func (m *GroupResumeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *GroupResumeReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("GROUP_RESUME reply")
-}
-
-func (m *GroupResumeReply) appendTo(dst []byte) []byte {
+func (m *GroupResumeReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
 	dst = binary.BigEndian.AppendUint64(dst, m.Latest)
@@ -1077,35 +840,25 @@ func (m *GroupResumeReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *GroupResumeReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *GroupResumeReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = GroupResumeReply{}
 	m.LogEpoch = r.u32()
 	m.Intact = r.u64()
 	m.Latest = r.u64()
-	if n := r.count(MaxResumeLetters, 8); n > cap(m.Letters) {
-		m.Letters = make([]uint64, n)
-	} else {
-		m.Letters = m.Letters[:n]
-	}
+	m.Letters = Resize(m.Letters, r.count(MaxResumeLetters, 8))
 	for i := range m.Letters {
 		m.Letters[i] = r.u64()
 	}
 	m.More = r.u8() != 0
 	m.Next.Partition = r.u32()
 	m.Next.Offset = r.u64()
+	return r.done("GROUP_RESUME reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ResumeRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ResumeRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("RESUME record")
-}
-
-func (m *ResumeRecord) appendTo(dst []byte) []byte {
+func (m *ResumeRecord) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, m.LogEpoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Intact)
@@ -1113,51 +866,39 @@ func (m *ResumeRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ResumeRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ResumeRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ResumeRecord{}
 	m.Group = r.str()
 	m.LogEpoch = r.u32()
 	m.Intact = r.u64()
 	m.Latest = r.u64()
+	return r.done("RESUME record")
 }
 
 const minSizeSetting = 10 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *PoolSubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PoolSubscribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("POOL_SUBSCRIBE")
-}
-
-func (m *PoolSubscribe) appendTo(dst []byte) []byte {
-	dst = m.QueueSubscribe.appendTo(dst)
+func (m *PoolSubscribe) AppendTo(dst []byte) []byte {
+	dst = m.QueueSubscribe.AppendTo(dst)
 	dst = binary.BigEndian.AppendUint64(dst, m.Lease)
 	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
 	return dst
 }
 
-func (m *PoolSubscribe) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *PoolSubscribe) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = PoolSubscribe{}
 	m.QueueSubscribe.decode(r)
 	m.Lease = r.u64()
 	m.Offset = r.u64()
+	return r.done("POOL_SUBSCRIBE")
 }
 
 // AppendTo appends the message to dst.
-func (m *PoolStatus) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PoolStatus) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("pool status")
-}
-
-func (m *PoolStatus) appendTo(dst []byte) []byte {
+func (m *PoolStatus) AppendTo(dst []byte) []byte {
 	dst = append(dst, m.Flags)
 	for i := range m.Ready {
 		dst = binary.BigEndian.AppendUint32(dst, m.Ready[i])
@@ -1165,12 +906,15 @@ func (m *PoolStatus) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *PoolStatus) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *PoolStatus) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = PoolStatus{}
 	m.Flags = r.u8()
 	for i := range m.Ready {
 		m.Ready[i] = r.u32()
 	}
+	return r.done("pool status")
 }
 
 func (m *Position) appendTo(dst []byte) []byte {
@@ -1187,16 +931,7 @@ func (m *Position) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Backlog) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Backlog) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("backlog")
-}
-
-func (m *Backlog) appendTo(dst []byte) []byte {
+func (m *Backlog) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Messages)
 	dst = binary.BigEndian.AppendUint64(dst, m.Share)
 	dst = binary.BigEndian.AppendUint32(dst, m.Full)
@@ -1207,7 +942,9 @@ func (m *Backlog) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Backlog) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Backlog) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Backlog{}
 	m.Messages = r.u64()
 	m.Share = r.u64()
@@ -1216,109 +953,77 @@ func (m *Backlog) decode(r *cursor) {
 	m.Largest = r.u64()
 	m.Subscription = r.str()
 	m.Group = r.str()
+	return r.done("backlog")
 }
 
 // AppendTo appends the message to dst.
-func (m *ProducerInit) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ProducerInit) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PRODUCER_INIT")
-}
-
-func (m *ProducerInit) appendTo(dst []byte) []byte {
+func (m *ProducerInit) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ProducerID)
 	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Claim)
 	return dst
 }
 
-func (m *ProducerInit) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ProducerInit) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ProducerInit{}
 	m.ProducerID = r.u64()
 	m.Epoch = r.u16()
 	m.Claim = r.u64()
+	return r.done("PRODUCER_INIT")
 }
 
 // AppendTo appends the message to dst.
-func (m *ProducerInitReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ProducerInitReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PRODUCER_INIT reply")
-}
-
-func (m *ProducerInitReply) appendTo(dst []byte) []byte {
+func (m *ProducerInitReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ProducerID)
 	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
 	return dst
 }
 
-func (m *ProducerInitReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ProducerInitReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ProducerInitReply{}
 	m.ProducerID = r.u64()
 	m.Epoch = r.u16()
+	return r.done("PRODUCER_INIT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ProducerClose) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ProducerClose) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PRODUCER_CLOSE")
-}
-
-func (m *ProducerClose) appendTo(dst []byte) []byte {
+func (m *ProducerClose) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ProducerID)
 	return dst
 }
 
-func (m *ProducerClose) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ProducerClose) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ProducerClose{}
 	m.ProducerID = r.u64()
+	return r.done("PRODUCER_CLOSE")
 }
 
 // AppendTo appends the message to dst.
-func (m *ProducerRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ProducerRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PRODUCER record")
-}
-
-func (m *ProducerRecord) appendTo(dst []byte) []byte {
+func (m *ProducerRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ProducerID)
 	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
 	dst = binary.BigEndian.AppendUint64(dst, m.Claim)
 	return dst
 }
 
-func (m *ProducerRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ProducerRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ProducerRecord{}
 	m.ProducerID = r.u64()
 	m.Epoch = r.u16()
 	m.Claim = r.u64()
+	return r.done("PRODUCER record")
 }
 
 // AppendTo appends the message to dst.
-func (m *QueueSubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *QueueSubscribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("QUEUE_SUBSCRIBE")
-}
-
-func (m *QueueSubscribe) appendTo(dst []byte) []byte {
+func (m *QueueSubscribe) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Subscription)
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = binary.BigEndian.AppendUint64(dst, m.Consumer)
@@ -1326,6 +1031,13 @@ func (m *QueueSubscribe) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Credit)
 	dst = m.Spec.appendTo(dst)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *QueueSubscribe) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("QUEUE_SUBSCRIBE")
 }
 
 func (m *QueueSubscribe) decode(r *cursor) {
@@ -1339,16 +1051,7 @@ func (m *QueueSubscribe) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *QueueSubscribeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *QueueSubscribeReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("QUEUE_SUBSCRIBE reply")
-}
-
-func (m *QueueSubscribeReply) appendTo(dst []byte) []byte {
+func (m *QueueSubscribeReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint32(dst, m.VisibilityMillis)
 	dst = append(dst, bit.Of[uint8](m.Created))
@@ -1358,7 +1061,9 @@ func (m *QueueSubscribeReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *QueueSubscribeReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *QueueSubscribeReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = QueueSubscribeReply{}
 	m.Generation = r.u32()
 	m.VisibilityMillis = r.u32()
@@ -1366,6 +1071,7 @@ func (m *QueueSubscribeReply) decode(r *cursor) {
 	m.Resumed = r.u32()
 	m.End = r.u64()
 	m.Epoch = r.u32()
+	return r.done("QUEUE_SUBSCRIBE reply")
 }
 
 func (m *Grant) appendTo(dst []byte) []byte {
@@ -1385,16 +1091,7 @@ func (m *Grant) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Settle) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *Settle) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SETTLE")
-}
-
-func (m *Settle) appendTo(dst []byte) []byte {
+func (m *Settle) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Subscription)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -1409,13 +1106,11 @@ func (m *Settle) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Settle) decode(r *cursor) {
+// Decode reads the message from src into m and reuses its memory.
+func (m *Settle) Decode(src []byte) error {
+	r := &cursor{b: src}
 	m.Subscription = r.u32()
-	if n := r.count(MaxSettleItems, 27); n > cap(m.Items) {
-		m.Items = make([]SettleItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxSettleItems, 27))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Verb = SettleVerb(r.u8())
@@ -1427,19 +1122,11 @@ func (m *Settle) decode(r *cursor) {
 			itemI.Reason = string(b)
 		}
 	}
+	return r.done("SETTLE")
 }
 
 // AppendTo appends the message to dst.
-func (m *SettleReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *SettleReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SETTLE reply")
-}
-
-func (m *SettleReply) appendTo(dst []byte) []byte {
+func (m *SettleReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Refused)))
 	for i := range m.Refused {
 		itemI := &m.Refused[i]
@@ -1450,12 +1137,10 @@ func (m *SettleReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *SettleReply) decode(r *cursor) {
-	if n := r.count(MaxSettleItems, 8); n > cap(m.Refused) {
-		m.Refused = make([]SettleRefusal, n)
-	} else {
-		m.Refused = m.Refused[:n]
-	}
+// Decode reads the message from src into m and reuses its memory.
+func (m *SettleReply) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.Refused = Resize(m.Refused, r.count(MaxSettleItems, 8))
 	for i := range m.Refused {
 		itemI := &m.Refused[i]
 		itemI.Item = r.u32()
@@ -1464,19 +1149,11 @@ func (m *SettleReply) decode(r *cursor) {
 			itemI.Detail = string(b)
 		}
 	}
+	return r.done("SETTLE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Peek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Peek) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PEEK")
-}
-
-func (m *Peek) appendTo(dst []byte) []byte {
+func (m *Peek) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Name)
 	dst = append(dst, uint8(m.State))
@@ -1485,26 +1162,20 @@ func (m *Peek) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Peek) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Peek) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Peek{}
 	m.Partition = r.u32()
 	m.Name = r.str()
 	m.State = MessageState(r.u8())
 	m.From = r.u64()
 	m.Limit = r.u32()
+	return r.done("PEEK")
 }
 
 // AppendTo appends the message to dst.
-func (m *PeekReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PeekReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("PEEK reply")
-}
-
-func (m *PeekReply) appendTo(dst []byte) []byte {
+func (m *PeekReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -1519,14 +1190,12 @@ func (m *PeekReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *PeekReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *PeekReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = PeekReply{}
 	m.Next = r.u64()
-	if n := r.count(MaxPeekItems, 29); n > cap(m.Items) {
-		m.Items = make([]PeekItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPeekItems, 29))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Offset = r.u64()
@@ -1536,19 +1205,11 @@ func (m *PeekReply) decode(r *cursor) {
 		itemI.Lease = r.u64()
 		itemI.Holder = r.str()
 	}
+	return r.done("PEEK reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *LeaseRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *LeaseRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("LEASE record")
-}
-
-func (m *LeaseRecord) appendTo(dst []byte) []byte {
+func (m *LeaseRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint64(dst, m.Consumer)
 	dst = AppendStr(dst, m.Holder)
@@ -1561,34 +1222,26 @@ func (m *LeaseRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *LeaseRecord) decode(r *cursor) {
+// Decode reads the message from src into m and reuses its memory.
+func (m *LeaseRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	m.Generation = r.u32()
 	m.Consumer = r.u64()
 	if b := r.take(int(r.u16())); string(b) != m.Holder {
 		m.Holder = string(b)
 	}
 	m.Deadline = r.u64()
-	if n := r.count(MaxGrants, 22); n > cap(m.Grants) {
-		m.Grants = make([]Grant, n)
-	} else {
-		m.Grants = m.Grants[:n]
-	}
+	m.Grants = Resize(m.Grants, r.count(MaxGrants, 22))
 	for i := range m.Grants {
 		itemI := &m.Grants[i]
 		itemI.decode(r)
 	}
+	return r.done("LEASE record")
 }
 
 const minSizeSettleRecord = 8 // bytes, with empty strings and lists
 
 const minSizeSettled = 33 // bytes, with empty strings and lists
-
-// Decode reads the message from src into m and reuses its memory.
-func (m *SettleRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SETTLE record")
-}
 
 func (m *SettleRecord) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
@@ -1606,13 +1259,11 @@ func (m *SettleRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *SettleRecord) decode(r *cursor) {
+// Decode reads the message from src into m and reuses its memory.
+func (m *SettleRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	m.Generation = r.u32()
-	if n := r.count(MaxSettled, 33); n > cap(m.Items) {
-		m.Items = make([]Settled, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxSettled, 33))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Verb = SettledVerb(r.u8())
@@ -1626,19 +1277,11 @@ func (m *SettleRecord) decode(r *cursor) {
 		}
 	}
 	m.afterDecode(r)
+	return r.done("SETTLE record")
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIPTION record")
-}
-
-func (m *SubscriptionRecord) appendTo(dst []byte) []byte {
+func (m *SubscriptionRecord) AppendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.Action))
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint64(dst, m.At)
@@ -1647,118 +1290,88 @@ func (m *SubscriptionRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *SubscriptionRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscriptionRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscriptionRecord{}
 	m.Action = SubscriptionAction(r.u8())
 	m.Generation = r.u32()
 	m.At = r.u64()
 	m.Start = r.u64()
 	m.Spec.decode(r)
+	return r.done("SUBSCRIPTION record")
 }
 
 // AppendTo appends the message to dst.
-func (m *CancelRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *CancelRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("CANCEL record")
-}
-
-func (m *CancelRecord) appendTo(dst []byte) []byte {
+func (m *CancelRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
 	dst = binary.BigEndian.AppendUint64(dst, m.Due)
 	return dst
 }
 
-func (m *CancelRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *CancelRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = CancelRecord{}
 	m.Index = r.u64()
 	m.Due = r.u64()
+	return r.done("CANCEL record")
 }
 
 // AppendTo appends the message to dst.
-func (m *TrimRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TrimRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TRIM record")
-}
-
-func (m *TrimRecord) appendTo(dst []byte) []byte {
+func (m *TrimRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Start)
 	dst = binary.BigEndian.AppendUint64(dst, m.Keep)
 	dst = binary.BigEndian.AppendUint64(dst, m.Explicit)
 	return dst
 }
 
-func (m *TrimRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TrimRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TrimRecord{}
 	m.Start = r.u64()
 	m.Keep = r.u64()
 	m.Explicit = r.u64()
+	return r.done("TRIM record")
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionRewind) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionRewind) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIPTION_REWIND")
-}
-
-func (m *SubscriptionRewind) appendTo(dst []byte) []byte {
+func (m *SubscriptionRewind) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Name)
 	dst = m.To.appendTo(dst)
 	return dst
 }
 
-func (m *SubscriptionRewind) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscriptionRewind) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscriptionRewind{}
 	m.Partition = r.u32()
 	m.Name = r.str()
 	m.To.decode(r)
+	return r.done("SUBSCRIPTION_REWIND")
 }
 
 // AppendTo appends the message to dst.
-func (m *RewindWithdraw) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RewindWithdraw) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("REWIND_WITHDRAW")
-}
-
-func (m *RewindWithdraw) appendTo(dst []byte) []byte {
+func (m *RewindWithdraw) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Name)
 	return dst
 }
 
-func (m *RewindWithdraw) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *RewindWithdraw) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = RewindWithdraw{}
 	m.Partition = r.u32()
 	m.Name = r.str()
+	return r.done("REWIND_WITHDRAW")
 }
 
 // AppendTo appends the message to dst.
-func (m *RewindRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RewindRecord) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("REWIND record")
-}
-
-func (m *RewindRecord) appendTo(dst []byte) []byte {
+func (m *RewindRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = append(dst, bit.Of[uint8](m.Begins))
 	dst = m.To.appendTo(dst)
@@ -1768,7 +1381,9 @@ func (m *RewindRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *RewindRecord) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *RewindRecord) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = RewindRecord{}
 	m.Generation = r.u32()
 	m.Begins = r.u8() != 0
@@ -1776,63 +1391,43 @@ func (m *RewindRecord) decode(r *cursor) {
 	m.From = r.u64()
 	m.End = r.u64()
 	m.At = r.u64()
+	return r.done("REWIND record")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleTicket) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleTicket) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("schedule ticket")
-}
-
-func (m *ScheduleTicket) appendTo(dst []byte) []byte {
+func (m *ScheduleTicket) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
 	dst = binary.BigEndian.AppendUint64(dst, m.Due)
 	return dst
 }
 
-func (m *ScheduleTicket) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleTicket) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleTicket{}
 	m.Partition = r.u32()
 	m.Index = r.u64()
 	m.Due = r.u64()
+	return r.done("schedule ticket")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("schedule reply")
-}
-
-func (m *ScheduleReply) appendTo(dst []byte) []byte {
+func (m *ScheduleReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Done))
 	return dst
 }
 
-func (m *ScheduleReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleReply{}
 	m.Done = r.u8() != 0
+	return r.done("schedule reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleTickets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleTickets) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("schedule tickets")
-}
-
-func (m *ScheduleTickets) appendTo(dst []byte) []byte {
+func (m *ScheduleTickets) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Due)
 	dst = append(dst, bit.Of[uint8](m.FreeIDs))
@@ -1843,32 +1438,22 @@ func (m *ScheduleTickets) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ScheduleTickets) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleTickets) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleTickets{}
 	m.Partition = r.u32()
 	m.Due = r.u64()
 	m.FreeIDs = r.u8() != 0
-	if n := r.count(MaxTickets, 8); n > cap(m.Indexes) {
-		m.Indexes = make([]uint64, n)
-	} else {
-		m.Indexes = m.Indexes[:n]
-	}
+	m.Indexes = Resize(m.Indexes, r.count(MaxTickets, 8))
 	for i := range m.Indexes {
 		m.Indexes[i] = r.u64()
 	}
+	return r.done("schedule tickets")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleTicketsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleTicketsReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("schedule tickets reply")
-}
-
-func (m *ScheduleTicketsReply) appendTo(dst []byte) []byte {
+func (m *ScheduleTicketsReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Indexes)))
 	for i := range m.Indexes {
 		dst = binary.BigEndian.AppendUint64(dst, m.Indexes[i])
@@ -1876,29 +1461,19 @@ func (m *ScheduleTicketsReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ScheduleTicketsReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleTicketsReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleTicketsReply{}
-	if n := r.count(MaxTickets, 8); n > cap(m.Indexes) {
-		m.Indexes = make([]uint64, n)
-	} else {
-		m.Indexes = m.Indexes[:n]
-	}
+	m.Indexes = Resize(m.Indexes, r.count(MaxTickets, 8))
 	for i := range m.Indexes {
 		m.Indexes[i] = r.u64()
 	}
+	return r.done("schedule tickets reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleList) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SCHEDULE_LIST")
-}
-
-func (m *ScheduleList) appendTo(dst []byte) []byte {
+func (m *ScheduleList) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.After)
 	dst = binary.BigEndian.AppendUint64(dst, m.Before)
@@ -1907,26 +1482,20 @@ func (m *ScheduleList) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ScheduleList) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleList) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleList{}
 	m.Partition = r.u32()
 	m.After = r.u64()
 	m.Before = r.u64()
 	m.Limit = r.u32()
 	m.Flags = r.u16()
+	return r.done("SCHEDULE_LIST")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScheduleListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScheduleListReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SCHEDULE_LIST reply")
-}
-
-func (m *ScheduleListReply) appendTo(dst []byte) []byte {
+func (m *ScheduleListReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Waiting)
 	dst = binary.BigEndian.AppendUint64(dst, m.Bytes)
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
@@ -1949,25 +1518,19 @@ func (m *ScheduleListReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ScheduleListReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *ScheduleListReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = ScheduleListReply{}
 	m.Waiting = r.u64()
 	m.Bytes = r.u64()
 	m.Next = r.u64()
-	if n := r.count(maxBars, 8); n > cap(m.Bars) {
-		m.Bars = make([]uint64, n)
-	} else {
-		m.Bars = m.Bars[:n]
-	}
+	m.Bars = Resize(m.Bars, r.count(maxBars, 8))
 	for i := range m.Bars {
 		m.Bars[i] = r.u64()
 	}
 	m.More = r.u8() != 0
-	if n := r.count(MaxScheduleItems, 28); n > cap(m.Items) {
-		m.Items = make([]ScheduleItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxScheduleItems, 28))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Index = r.u64()
@@ -1978,19 +1541,11 @@ func (m *ScheduleListReply) decode(r *cursor) {
 		itemI.HasKey = r.u8() != 0
 		itemI.Key = r.str()
 	}
+	return r.done("SCHEDULE_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Hello) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Hello) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("HELLO")
-}
-
-func (m *Hello) appendTo(dst []byte) []byte {
+func (m *Hello) AppendTo(dst []byte) []byte {
 	dst = append(dst, m.MinVersion)
 	dst = append(dst, m.MaxVersion)
 	dst = binary.BigEndian.AppendUint32(dst, m.MaxFrame)
@@ -2000,7 +1555,9 @@ func (m *Hello) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Hello) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Hello) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Hello{}
 	m.MinVersion = r.u8()
 	m.MaxVersion = r.u8()
@@ -2008,19 +1565,11 @@ func (m *Hello) decode(r *cursor) {
 	m.Features = r.u64()
 	m.Client = r.str()
 	m.ClientVersion = r.str()
+	return r.done("HELLO")
 }
 
 // AppendTo appends the message to dst.
-func (m *HelloReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *HelloReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("HELLO reply")
-}
-
-func (m *HelloReply) appendTo(dst []byte) []byte {
+func (m *HelloReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, m.Version)
 	dst = binary.BigEndian.AppendUint64(dst, m.Features)
 	dst = binary.BigEndian.AppendUint32(dst, m.MaxFrame)
@@ -2035,7 +1584,9 @@ func (m *HelloReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *HelloReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *HelloReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = HelloReply{}
 	m.Version = r.u8()
 	m.Features = r.u64()
@@ -2048,41 +1599,27 @@ func (m *HelloReply) decode(r *cursor) {
 	m.Cluster = r.str()
 	m.Server = r.str()
 	m.ServerVersion = r.str()
+	return r.done("HELLO reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Open) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Open) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("OPEN")
-}
-
-func (m *Open) appendTo(dst []byte) []byte {
+func (m *Open) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = append(dst, m.Flags)
 	return dst
 }
 
-func (m *Open) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Open) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Open{}
 	m.Partition = r.u32()
 	m.Flags = r.u8()
+	return r.done("OPEN")
 }
 
 // AppendTo appends the message to dst.
-func (m *OpenReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OpenReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("OPEN reply")
-}
-
-func (m *OpenReply) appendTo(dst []byte) []byte {
+func (m *OpenReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Handle)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partitions)
 	dst = append(dst, uint8(m.Floor))
@@ -2093,7 +1630,9 @@ func (m *OpenReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *OpenReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *OpenReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = OpenReply{}
 	m.Handle = r.u32()
 	m.Partitions = r.u32()
@@ -2102,19 +1641,11 @@ func (m *OpenReply) decode(r *cursor) {
 	m.Epoch = r.u32()
 	m.Start = r.u64()
 	m.End = r.u64()
+	return r.done("OPEN reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Stats) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Stats) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("STATS reply")
-}
-
-func (m *Stats) appendTo(dst []byte) []byte {
+func (m *Stats) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -2124,25 +1655,17 @@ func (m *Stats) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Stats) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Stats) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Stats{}
-	if n := r.count(MaxListItems, 10); n > cap(m.Items) {
-		m.Items = make([]Stat, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxListItems, 10))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Name = r.str()
 		itemI.Value = r.u64()
 	}
-}
-
-// Decode reads the message from src.
-func (m *TopicSettings) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("topic settings")
+	return r.done("STATS reply")
 }
 
 func (m *TopicSettings) appendTo(dst []byte) []byte {
@@ -2155,13 +1678,16 @@ func (m *TopicSettings) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *TopicSettings) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("topic settings")
+}
+
 func (m *TopicSettings) decode(r *cursor) {
 	*m = nil
-	if n := r.count(256, 10); n > cap((*m)) {
-		(*m) = make([]Setting, n)
-	} else {
-		(*m) = (*m)[:n]
-	}
+	(*m) = Resize((*m), r.count(256, 10))
 	for i := range *m {
 		itemI := &(*m)[i]
 		itemI.ID = SettingID(r.u16())
@@ -2170,16 +1696,7 @@ func (m *TopicSettings) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Subscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Subscribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIBE")
-}
-
-func (m *Subscribe) appendTo(dst []byte) []byte {
+func (m *Subscribe) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Subscription)
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = m.From.appendTo(dst)
@@ -2187,6 +1704,13 @@ func (m *Subscribe) appendTo(dst []byte) []byte {
 	dst = m.To.appendTo(dst)
 	dst = binary.BigEndian.AppendUint64(dst, m.Credit)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Subscribe) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("SUBSCRIBE")
 }
 
 func (m *Subscribe) decode(r *cursor) {
@@ -2200,16 +1724,7 @@ func (m *Subscribe) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscribeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscribeReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIBE reply")
-}
-
-func (m *SubscribeReply) appendTo(dst []byte) []byte {
+func (m *SubscribeReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Start)
 	dst = binary.BigEndian.AppendUint64(dst, m.Stop)
 	dst = binary.BigEndian.AppendUint64(dst, m.End)
@@ -2217,45 +1732,33 @@ func (m *SubscribeReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *SubscribeReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscribeReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscribeReply{}
 	m.Start = r.u64()
 	m.Stop = r.u64()
 	m.End = r.u64()
 	m.Epoch = r.u32()
+	return r.done("SUBSCRIBE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Unsubscribe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Unsubscribe) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("UNSUBSCRIBE")
-}
-
-func (m *Unsubscribe) appendTo(dst []byte) []byte {
+func (m *Unsubscribe) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Subscription)
 	return dst
 }
 
-func (m *Unsubscribe) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Unsubscribe) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Unsubscribe{}
 	m.Subscription = r.u32()
+	return r.done("UNSUBSCRIBE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Offsets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Offsets) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("OFFSETS")
-}
-
-func (m *Offsets) appendTo(dst []byte) []byte {
+func (m *Offsets) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -2265,31 +1768,21 @@ func (m *Offsets) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Offsets) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Offsets) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Offsets{}
-	if n := r.count(MaxPartitions, 13); n > cap(m.Items) {
-		m.Items = make([]OffsetsItem, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 13))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
 		itemI.Position.decode(r)
 	}
+	return r.done("OFFSETS")
 }
 
 // AppendTo appends the message to dst.
-func (m *OffsetsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OffsetsReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("OFFSETS reply")
-}
-
-func (m *OffsetsReply) appendTo(dst []byte) []byte {
+func (m *OffsetsReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -2304,13 +1797,11 @@ func (m *OffsetsReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *OffsetsReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *OffsetsReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = OffsetsReply{}
-	if n := r.count(MaxPartitions, 42); n > cap(m.Items) {
-		m.Items = make([]PartitionOffsets, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxPartitions, 42))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition = r.u32()
@@ -2321,50 +1812,39 @@ func (m *OffsetsReply) decode(r *cursor) {
 		itemI.Durable = r.u64()
 		itemI.Epoch = r.u32()
 	}
+	return r.done("OFFSETS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionName) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+func (m *SubscriptionName) AppendTo(dst []byte) []byte {
+	dst = AppendStr(dst, m.Name)
+	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
+	return dst
+}
 
 // Decode reads the message from src.
 func (m *SubscriptionName) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("queue name")
-}
-
-func (m *SubscriptionName) appendTo(dst []byte) []byte {
-	dst = AppendStr(dst, m.Name)
-	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
-	return dst
-}
-
-func (m *SubscriptionName) decode(r *cursor) {
+	r := &cursor{b: src}
 	*m = SubscriptionName{}
 	m.Name = r.str()
 	m.Partition = r.u32()
+	return r.done("queue name")
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionPurge) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionPurge) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIPTION_PURGE")
-}
-
-func (m *SubscriptionPurge) appendTo(dst []byte) []byte {
+func (m *SubscriptionPurge) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = AppendStr(dst, m.Name)
 	return dst
 }
 
-func (m *SubscriptionPurge) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscriptionPurge) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscriptionPurge{}
 	m.Partition = r.u32()
 	m.Name = r.str()
+	return r.done("SUBSCRIPTION_PURGE")
 }
 
 func (m *QueueCounts) appendTo(dst []byte) []byte {
@@ -2394,16 +1874,7 @@ const minSizeSubscriptionInfo = 95 // bytes, with empty strings and lists
 const minSizeSubscriptionPartition = 88 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionInfo) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionInfo) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("queue info")
-}
-
-func (m *SubscriptionInfo) appendTo(dst []byte) []byte {
+func (m *SubscriptionInfo) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint64(dst, m.Created)
 	dst = binary.BigEndian.AppendUint32(dst, m.Consumers)
@@ -2423,6 +1894,13 @@ func (m *SubscriptionInfo) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *SubscriptionInfo) Decode(src []byte) error {
+	r := &cursor{b: src}
+	m.decode(r)
+	return r.done("queue info")
+}
+
 func (m *SubscriptionInfo) decode(r *cursor) {
 	*m = SubscriptionInfo{}
 	m.Generation = r.u32()
@@ -2431,11 +1909,7 @@ func (m *SubscriptionInfo) decode(r *cursor) {
 	m.Counts.decode(r)
 	m.Spec.decode(r)
 	m.More = r.u8() != 0
-	if n := r.count(MaxSubscriptionPartitions, 88); n > cap(m.Partitions) {
-		m.Partitions = make([]SubscriptionPartition, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = Resize(m.Partitions, r.count(MaxSubscriptionPartitions, 88))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.Partition = r.u32()
@@ -2448,61 +1922,45 @@ func (m *SubscriptionInfo) decode(r *cursor) {
 }
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionList) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIPTION_LIST")
-}
-
-func (m *SubscriptionList) appendTo(dst []byte) []byte {
+func (m *SubscriptionList) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.After)
 	dst = binary.BigEndian.AppendUint32(dst, m.Limit)
 	return dst
 }
 
-func (m *SubscriptionList) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscriptionList) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscriptionList{}
 	m.After = r.str()
 	m.Limit = r.u32()
+	return r.done("SUBSCRIPTION_LIST")
 }
 
 const minSizeSubscriptionListReply = 5 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *SubscriptionListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *SubscriptionListReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("SUBSCRIPTION_LIST reply")
-}
-
-func (m *SubscriptionListReply) appendTo(dst []byte) []byte {
+func (m *SubscriptionListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *SubscriptionListReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *SubscriptionListReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = SubscriptionListReply{}
 	m.More = r.u8() != 0
-	if n := r.count(MaxListSubscriptions, 95); n > cap(m.Items) {
-		m.Items = make([]SubscriptionInfo, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxListSubscriptions, 95))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.done("SUBSCRIPTION_LIST reply")
 }
 
 // AppendTo appends the message to dst.
@@ -2510,16 +1968,9 @@ func (m *SubscriptionSpec) AppendTo(dst []byte) []byte { return m.appendTo(dst) 
 
 // Decode reads the message from src.
 func (m *SubscriptionSpec) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
+	r := &cursor{b: src}
+	m.decode(r)
 	return r.done("SUBSCRIPTION_CREATE")
-}
-
-// Decode reads the message from src.
-func (m *TopicInfo) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("topic info")
 }
 
 func (m *TopicInfo) appendTo(dst []byte) []byte {
@@ -2555,16 +2006,14 @@ func (m *TopicInfo) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *TopicInfo) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TopicInfo) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TopicInfo{}
 	m.Name = r.str()
 	m.ID = r.u64()
 	m.Settings.decode(r)
-	if n := r.count(MaxPartitions, 49); n > cap(m.Partitions) {
-		m.Partitions = make([]PartitionInfo, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = Resize(m.Partitions, r.count(MaxPartitions, 49))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.State = PartitionState(r.u8())
@@ -2576,11 +2025,7 @@ func (m *TopicInfo) decode(r *cursor) {
 		itemI.Segments = r.u32()
 		itemI.Newest = r.u64()
 	}
-	if n := r.count(MaxHolds, 43); n > cap(m.Holds) {
-		m.Holds = make([]PartitionHold, n)
-	} else {
-		m.Holds = m.Holds[:n]
-	}
+	m.Holds = Resize(m.Holds, r.count(MaxHolds, 43))
 	for i := range m.Holds {
 		itemI := &m.Holds[i]
 		itemI.Partition = r.u32()
@@ -2594,41 +2039,27 @@ func (m *TopicInfo) decode(r *cursor) {
 	}
 	m.Archived = r.u32()
 	m.ArchivedBytes = r.u64()
+	return r.done("topic info")
 }
 
 // AppendTo appends the message to dst.
-func (m *TopicList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicList) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TOPIC_LIST")
-}
-
-func (m *TopicList) appendTo(dst []byte) []byte {
+func (m *TopicList) AppendTo(dst []byte) []byte {
 	dst = AppendStr(dst, m.After)
 	dst = binary.BigEndian.AppendUint32(dst, m.Limit)
 	return dst
 }
 
-func (m *TopicList) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TopicList) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TopicList{}
 	m.After = r.str()
 	m.Limit = r.u32()
+	return r.done("TOPIC_LIST")
 }
 
 // AppendTo appends the message to dst.
-func (m *TopicListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicListReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TOPIC_LIST reply")
-}
-
-func (m *TopicListReply) appendTo(dst []byte) []byte {
+func (m *TopicListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -2642,14 +2073,12 @@ func (m *TopicListReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *TopicListReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TopicListReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TopicListReply{}
 	m.More = r.u8() != 0
-	if n := r.count(MaxListItems, 30); n > cap(m.Items) {
-		m.Items = make([]TopicSummary, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = Resize(m.Items, r.count(MaxListItems, 30))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Name = r.str()
@@ -2658,19 +2087,11 @@ func (m *TopicListReply) decode(r *cursor) {
 		itemI.Bytes = r.u64()
 		itemI.Records = r.u64()
 	}
+	return r.done("TOPIC_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Trace) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Trace) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TRACE")
-}
-
-func (m *Trace) appendTo(dst []byte) []byte {
+func (m *Trace) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = append(dst, uint8(m.Kind))
 	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
@@ -2682,7 +2103,9 @@ func (m *Trace) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Trace) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *Trace) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = Trace{}
 	m.Partition = r.u32()
 	m.Kind = TraceKind(r.u8())
@@ -2692,6 +2115,7 @@ func (m *Trace) decode(r *cursor) {
 	m.From.decode(r)
 	m.To.decode(r)
 	m.Limit = r.u32()
+	return r.done("TRACE")
 }
 
 const minSizeTraceReply = 13 // bytes, with empty strings and lists
@@ -2699,16 +2123,7 @@ const minSizeTraceReply = 13 // bytes, with empty strings and lists
 const minSizeTraceEvent = 49 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *TraceReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TraceReply) Decode(src []byte) error {
-	r := cursor{b: src}
-	m.decode(&r)
-	return r.done("TRACE reply")
-}
-
-func (m *TraceReply) appendTo(dst []byte) []byte {
+func (m *TraceReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Events)))
@@ -2728,15 +2143,13 @@ func (m *TraceReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *TraceReply) decode(r *cursor) {
+// Decode reads the message from src.
+func (m *TraceReply) Decode(src []byte) error {
+	r := &cursor{b: src}
 	*m = TraceReply{}
 	m.More = r.u8() != 0
 	m.Next = r.u64()
-	if n := r.count(MaxTraceEvents, 49); n > cap(m.Events) {
-		m.Events = make([]TraceEvent, n)
-	} else {
-		m.Events = m.Events[:n]
-	}
+	m.Events = Resize(m.Events, r.count(MaxTraceEvents, 49))
 	for i := range m.Events {
 		itemI := &m.Events[i]
 		itemI.Kind = TraceEventKind(r.u8())
@@ -2750,4 +2163,5 @@ func (m *TraceReply) decode(r *cursor) {
 		itemI.Actor = r.str()
 		itemI.Reason = r.str()
 	}
+	return r.done("TRACE reply")
 }

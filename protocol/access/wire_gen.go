@@ -10,38 +10,23 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Auth) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Auth) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("AUTH")
-}
-
-func (m *Auth) appendTo(dst []byte) []byte {
+func (m *Auth) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Mechanism)
 	dst = protocol.AppendStr(dst, m.Data)
 	return dst
 }
 
-func (m *Auth) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Auth) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Auth{}
 	m.Mechanism = r.Str()
 	m.Data = r.Str()
+	return r.Done("AUTH")
 }
 
 // AppendTo appends the message to dst.
-func (m *AuthReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *AuthReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("AUTH reply")
-}
-
-func (m *AuthReply) appendTo(dst []byte) []byte {
+func (m *AuthReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Done))
 	dst = protocol.AppendStr(dst, m.Data)
 	dst = protocol.AppendStr(dst, m.User)
@@ -49,31 +34,32 @@ func (m *AuthReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *AuthReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *AuthReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = AuthReply{}
 	m.Done = r.U8() != 0
 	m.Data = r.Str()
 	m.User = r.Str()
 	m.Roles = Roles(r.U8())
+	return r.Done("AUTH reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScramPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScramPut) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCRAM_PUT")
-}
-
-func (m *ScramPut) appendTo(dst []byte) []byte {
+func (m *ScramPut) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Mechanism)
 	dst = binary.BigEndian.AppendUint32(dst, m.Iterations)
 	dst = protocol.AppendStr(dst, m.Salt)
 	dst = protocol.AppendStr(dst, m.StoredKey)
 	dst = protocol.AppendStr(dst, m.ServerKey)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *ScramPut) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("SCRAM_PUT")
 }
 
 func (m *ScramPut) decode(r *protocol.Fields) {
@@ -86,38 +72,23 @@ func (m *ScramPut) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *UserDefine) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *UserDefine) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("USER_DEFINE")
-}
-
-func (m *UserDefine) appendTo(dst []byte) []byte {
-	dst = m.Keys.appendTo(dst)
-	dst = m.User.appendTo(dst)
+func (m *UserDefine) AppendTo(dst []byte) []byte {
+	dst = m.Keys.AppendTo(dst)
+	dst = m.User.AppendTo(dst)
 	return dst
 }
 
-func (m *UserDefine) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *UserDefine) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = UserDefine{}
 	m.Keys.decode(r)
 	m.User.decode(r)
+	return r.Done("USER_DEFINE")
 }
 
 // AppendTo appends the message to dst.
-func (m *ScramListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ScramListReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCRAM_LIST reply")
-}
-
-func (m *ScramListReply) appendTo(dst []byte) []byte {
+func (m *ScramListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -129,33 +100,23 @@ func (m *ScramListReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ScramListReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ScramListReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ScramListReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxScramUsers, 10); n > cap(m.Items) {
-		m.Items = make([]ScramUser, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxScramUsers, 10))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Name = r.Str()
 		itemI.SHA256 = r.U32()
 		itemI.SHA512 = r.U32()
 	}
+	return r.Done("SCRAM_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Rule) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Rule) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("rule")
-}
-
-func (m *Rule) appendTo(dst []byte) []byte {
+func (m *Rule) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Deny))
 	dst = append(dst, uint8(m.Subject))
 	dst = protocol.AppendStr(dst, m.Name)
@@ -164,6 +125,13 @@ func (m *Rule) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Pattern)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Rights))
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Rule) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("rule")
 }
 
 func (m *Rule) decode(r *protocol.Fields) {
@@ -178,40 +146,32 @@ func (m *Rule) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *RuleList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleList) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_LIST")
-}
-
-func (m *RuleList) appendTo(dst []byte) []byte {
+func (m *RuleList) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Skip)
 	return dst
 }
 
-func (m *RuleList) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RuleList) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RuleList{}
 	m.Skip = r.U32()
+	return r.Done("RULE_LIST")
 }
 
 // AppendTo appends the message to dst.
-func (m *RuleCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleCheck) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_CHECK")
-}
-
-func (m *RuleCheck) appendTo(dst []byte) []byte {
+func (m *RuleCheck) AppendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.Right))
 	dst = append(dst, uint8(m.Resource))
 	dst = protocol.AppendStr(dst, m.Name)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *RuleCheck) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("RULE_CHECK")
 }
 
 func (m *RuleCheck) decode(r *protocol.Fields) {
@@ -222,132 +182,91 @@ func (m *RuleCheck) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *RuleCheckReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleCheckReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_CHECK reply")
-}
-
-func (m *RuleCheckReply) appendTo(dst []byte) []byte {
+func (m *RuleCheckReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Allowed))
 	dst = protocol.AppendStr(dst, m.Reason)
 	return dst
 }
 
-func (m *RuleCheckReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RuleCheckReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RuleCheckReply{}
 	m.Allowed = r.U8() != 0
 	m.Reason = r.Str()
+	return r.Done("RULE_CHECK reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *RuleChange) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RuleChange) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_CHANGE")
-}
-
-func (m *RuleChange) appendTo(dst []byte) []byte {
+func (m *RuleChange) AppendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.Action))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		dst = protocol.AppendStr(dst, itemI.Host)
-		dst = itemI.Rule.appendTo(dst)
+		dst = itemI.Rule.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *RuleChange) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RuleChange) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RuleChange{}
 	m.Action = Action(r.U8())
-	if n := r.Count(MaxBatch, 12); n > cap(m.Items) {
-		m.Items = make([]HostRule, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxBatch, 12))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Host = r.Str()
 		itemI.Rule.decode(r)
 	}
+	return r.Done("RULE_CHANGE")
 }
 
 // AppendTo appends the message to dst.
-func (m *RulePage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RulePage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_LIST reply")
-}
-
-func (m *RulePage) appendTo(dst []byte) []byte {
+func (m *RulePage) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		dst = protocol.AppendStr(dst, itemI.Host)
-		dst = itemI.Rule.appendTo(dst)
+		dst = itemI.Rule.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *RulePage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RulePage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RulePage{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxBatch, 12); n > cap(m.Items) {
-		m.Items = make([]HostRule, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxBatch, 12))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Host = r.Str()
 		itemI.Rule.decode(r)
 	}
+	return r.Done("RULE_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *HostCheck) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *HostCheck) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RULE_CHECK")
-}
-
-func (m *HostCheck) appendTo(dst []byte) []byte {
+func (m *HostCheck) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Host)
-	dst = m.Check.appendTo(dst)
+	dst = m.Check.AppendTo(dst)
 	return dst
 }
 
-func (m *HostCheck) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *HostCheck) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = HostCheck{}
 	m.Host = r.Str()
 	m.Check.decode(r)
+	return r.Done("RULE_CHECK")
 }
 
 // AppendTo appends the message to dst.
-func (m *UserPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *UserPut) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("USER_PUT")
-}
-
-func (m *UserPut) appendTo(dst []byte) []byte {
+func (m *UserPut) AppendTo(dst []byte) []byte {
 	dst = append(dst, m.What)
 	dst = append(dst, uint8(m.Roles))
 	dst = binary.BigEndian.AppendUint32(dst, m.Iterations)
@@ -359,6 +278,13 @@ func (m *UserPut) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Quotas.Connections)
 	dst = binary.BigEndian.AppendUint32(dst, m.Quotas.Topics)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *UserPut) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("USER_PUT")
 }
 
 func (m *UserPut) decode(r *protocol.Fields) {
@@ -376,16 +302,7 @@ func (m *UserPut) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *UserInfo) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *UserInfo) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("user")
-}
-
-func (m *UserInfo) appendTo(dst []byte) []byte {
+func (m *UserInfo) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = append(dst, uint8(m.Roles))
 	dst = append(dst, bit.Of[uint8](m.Password))
@@ -404,6 +321,13 @@ func (m *UserInfo) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *UserInfo) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("user")
+}
+
 func (m *UserInfo) decode(r *protocol.Fields) {
 	*m = UserInfo{}
 	m.Name = r.Str()
@@ -414,11 +338,7 @@ func (m *UserInfo) decode(r *protocol.Fields) {
 	m.Quotas.Connections = r.U32()
 	m.Quotas.Topics = r.U32()
 	m.Changed = r.U64()
-	if n := r.Count(MaxTokens, 18); n > cap(m.Tokens) {
-		m.Tokens = make([]TokenInfo, n)
-	} else {
-		m.Tokens = m.Tokens[:n]
-	}
+	m.Tokens = protocol.Resize(m.Tokens, r.Count(MaxTokens, 18))
 	for i := range m.Tokens {
 		itemI := &m.Tokens[i]
 		itemI.ID = r.Str()
@@ -428,59 +348,43 @@ func (m *UserInfo) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *UserListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *UserListReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("USER_LIST reply")
-}
-
-func (m *UserListReply) appendTo(dst []byte) []byte {
+func (m *UserListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *UserListReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *UserListReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = UserListReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(maxUsersPage, 40); n > cap(m.Items) {
-		m.Items = make([]UserInfo, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(maxUsersPage, 40))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("USER_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *TokenPut) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TokenPut) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TOKEN_PUT")
-}
-
-func (m *TokenPut) appendTo(dst []byte) []byte {
+func (m *TokenPut) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.ID)
 	dst = protocol.AppendStr(dst, m.Hash)
 	dst = binary.BigEndian.AppendUint64(dst, m.Expires)
 	return dst
 }
 
-func (m *TokenPut) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *TokenPut) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = TokenPut{}
 	m.ID = r.Str()
 	m.Hash = r.Str()
 	m.Expires = r.U64()
+	return r.Done("TOKEN_PUT")
 }

@@ -10,16 +10,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *BackupRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *BackupRequest) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_BACKUP")
-}
-
-func (m *BackupRequest) appendTo(dst []byte) []byte {
+func (m *BackupRequest) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Users))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))
 	for i := range m.Topics {
@@ -28,30 +19,20 @@ func (m *BackupRequest) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *BackupRequest) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *BackupRequest) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = BackupRequest{}
 	m.Users = r.U8() != 0
-	if n := r.Count(protocol.MaxListItems, 2); n > cap(m.Topics) {
-		m.Topics = make([]string, n)
-	} else {
-		m.Topics = m.Topics[:n]
-	}
+	m.Topics = protocol.Resize(m.Topics, r.Count(protocol.MaxListItems, 2))
 	for i := range m.Topics {
 		m.Topics[i] = r.Str()
 	}
+	return r.Done("CLUSTER_BACKUP")
 }
 
 // AppendTo appends the message to dst.
-func (m *Backup) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Backup) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_BACKUP reply")
-}
-
-func (m *Backup) appendTo(dst []byte) []byte {
+func (m *Backup) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
 	dst = binary.BigEndian.AppendUint64(dst, m.Cluster)
 	dst = binary.BigEndian.AppendUint64(dst, m.Cut)
@@ -62,32 +43,22 @@ func (m *Backup) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Backup) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Backup) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Backup{}
 	m.ID = r.U64()
 	m.Cluster = r.U64()
 	m.Cut = r.U64()
-	if n := r.Count(protocol.MaxListItems, 8); n > cap(m.Nodes) {
-		m.Nodes = make([]uint64, n)
-	} else {
-		m.Nodes = m.Nodes[:n]
-	}
+	m.Nodes = protocol.Resize(m.Nodes, r.Count(protocol.MaxListItems, 8))
 	for i := range m.Nodes {
 		m.Nodes[i] = r.U64()
 	}
+	return r.Done("CLUSTER_BACKUP reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *BackupRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *BackupRead) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("BACKUP_READ")
-}
-
-func (m *BackupRead) appendTo(dst []byte) []byte {
+func (m *BackupRead) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Backup)
 	dst = append(dst, uint8(m.Action))
 	dst = binary.BigEndian.AppendUint64(dst, m.Node)
@@ -96,46 +67,34 @@ func (m *BackupRead) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *BackupRead) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *BackupRead) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = BackupRead{}
 	m.Backup = r.U64()
 	m.Action = BackupAction(r.U8())
 	m.Node = r.U64()
 	m.File = r.U32()
 	m.Position = r.U64()
+	return r.Done("BACKUP_READ")
 }
 
 // AppendTo appends the message to dst.
-func (m *BackupData) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *BackupData) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("BACKUP_READ reply")
-}
-
-func (m *BackupData) appendTo(dst []byte) []byte {
+func (m *BackupData) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Data)
 	return dst
 }
 
-func (m *BackupData) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *BackupData) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = BackupData{}
 	m.Data = r.Str()
+	return r.Done("BACKUP_READ reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Change) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Change) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_CHANGE")
-}
-
-func (m *Change) appendTo(dst []byte) []byte {
+func (m *Change) AppendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.Action))
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Node)
@@ -143,73 +102,62 @@ func (m *Change) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Change) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Change) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Change{}
 	m.Action = Action(r.U8())
 	m.Partition = r.U32()
 	m.Node = r.Str()
 	m.To = r.Str()
+	return r.Done("CLUSTER_CHANGE")
 }
 
 // AppendTo appends the message to dst.
-func (m *ChangeReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ChangeReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_CHANGE reply")
-}
-
-func (m *ChangeReply) appendTo(dst []byte) []byte {
+func (m *ChangeReply) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Node)
 	dst = append(dst, bit.Of[uint8](m.Changed))
 	return dst
 }
 
-func (m *ChangeReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ChangeReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ChangeReply{}
 	m.Node = r.Str()
 	m.Changed = r.U8() != 0
+	return r.Done("CLUSTER_CHANGE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Config) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Config) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CONFIG")
-}
-
-func (m *Config) appendTo(dst []byte) []byte {
+func (m *Config) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Reload))
 	return dst
 }
 
-func (m *Config) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Config) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Config{}
 	m.Reload = r.U8() != 0
+	return r.Done("CONFIG")
 }
 
 // AppendTo appends the message to dst.
-func (m *Key) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Key) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("key")
-}
-
-func (m *Key) appendTo(dst []byte) []byte {
+func (m *Key) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = protocol.AppendStr(dst, m.Value)
 	dst = protocol.AppendStr(dst, m.Before)
 	dst = protocol.AppendStr(dst, m.Origin)
 	dst = append(dst, bit.Of[uint8](m.Restart))
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Key) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("key")
 }
 
 func (m *Key) decode(r *protocol.Fields) {
@@ -222,20 +170,11 @@ func (m *Key) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *ConfigReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ConfigReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CONFIG reply")
-}
-
-func (m *ConfigReply) appendTo(dst []byte) []byte {
+func (m *ConfigReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Keys)))
 	for i := range m.Keys {
 		itemI := &m.Keys[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Problems)))
 	for i := range m.Problems {
@@ -244,58 +183,38 @@ func (m *ConfigReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ConfigReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ConfigReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ConfigReply{}
-	if n := r.Count(MaxKeys, 9); n > cap(m.Keys) {
-		m.Keys = make([]Key, n)
-	} else {
-		m.Keys = m.Keys[:n]
-	}
+	m.Keys = protocol.Resize(m.Keys, r.Count(MaxKeys, 9))
 	for i := range m.Keys {
 		itemI := &m.Keys[i]
 		itemI.decode(r)
 	}
-	if n := r.Count(MaxProblems, 2); n > cap(m.Problems) {
-		m.Problems = make([]string, n)
-	} else {
-		m.Problems = m.Problems[:n]
-	}
+	m.Problems = protocol.Resize(m.Problems, r.Count(MaxProblems, 2))
 	for i := range m.Problems {
 		m.Problems[i] = r.Str()
 	}
+	return r.Done("CONFIG reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ConnsList) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ConnsList) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CONNS")
-}
-
-func (m *ConnsList) appendTo(dst []byte) []byte {
+func (m *ConnsList) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.After)
 	return dst
 }
 
-func (m *ConnsList) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ConnsList) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ConnsList{}
 	m.After = r.U64()
+	return r.Done("CONNS")
 }
 
 // AppendTo appends the message to dst.
-func (m *Conn) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Conn) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("connection")
-}
-
-func (m *Conn) appendTo(dst []byte) []byte {
+func (m *Conn) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
 	dst = protocol.AppendStr(dst, m.Peer)
 	dst = protocol.AppendStr(dst, m.Client)
@@ -314,6 +233,13 @@ func (m *Conn) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Pending)
 	dst = binary.BigEndian.AppendUint32(dst, m.Unanswered)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Conn) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("connection")
 }
 
 func (m *Conn) decode(r *protocol.Fields) {
@@ -338,90 +264,59 @@ func (m *Conn) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *ConnsReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ConnsReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CONNS reply")
-}
-
-func (m *ConnsReply) appendTo(dst []byte) []byte {
+func (m *ConnsReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *ConnsReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ConnsReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ConnsReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxConns, 78); n > cap(m.Items) {
-		m.Items = make([]Conn, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxConns, 78))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("CONNS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Kill) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Kill) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("KILL")
-}
-
-func (m *Kill) appendTo(dst []byte) []byte {
+func (m *Kill) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
 	return dst
 }
 
-func (m *Kill) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Kill) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Kill{}
 	m.ID = r.U64()
+	return r.Done("KILL")
 }
 
 // AppendTo appends the message to dst.
-func (m *Drain) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Drain) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("DRAIN")
-}
-
-func (m *Drain) appendTo(dst []byte) []byte {
+func (m *Drain) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Begin))
 	return dst
 }
 
-func (m *Drain) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Drain) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Drain{}
 	m.Begin = r.U8() != 0
+	return r.Done("DRAIN")
 }
 
 // AppendTo appends the message to dst.
-func (m *DrainReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DrainReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("DRAIN reply")
-}
-
-func (m *DrainReply) appendTo(dst []byte) []byte {
+func (m *DrainReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, uint8(m.State))
 	dst = binary.BigEndian.AppendUint32(dst, m.Connections)
 	dst = binary.BigEndian.AppendUint32(dst, m.Unanswered)
@@ -431,7 +326,9 @@ func (m *DrainReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *DrainReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DrainReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DrainReply{}
 	m.State = DrainState(r.U8())
 	m.Connections = r.U32()
@@ -439,41 +336,27 @@ func (m *DrainReply) decode(r *protocol.Fields) {
 	m.Consumers = r.U32()
 	m.Memberships = r.U32()
 	m.LeftMillis = r.U64()
+	return r.Done("DRAIN reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Health) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Health) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("HEALTH")
-}
-
-func (m *Health) appendTo(dst []byte) []byte {
+func (m *Health) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Topic)
 	dst = protocol.AppendStr(dst, m.After)
 	return dst
 }
 
-func (m *Health) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Health) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Health{}
 	m.Topic = r.Str()
 	m.After = r.Str()
+	return r.Done("HEALTH")
 }
 
 // AppendTo appends the message to dst.
-func (m *HealthReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *HealthReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("HEALTH reply")
-}
-
-func (m *HealthReply) appendTo(dst []byte) []byte {
+func (m *HealthReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Problems)))
 	for i := range m.Problems {
@@ -491,65 +374,45 @@ func (m *HealthReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *HealthReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *HealthReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = HealthReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(protocol.MaxListItems, 6); n > cap(m.Problems) {
-		m.Problems = make([]HealthProblem, n)
-	} else {
-		m.Problems = m.Problems[:n]
-	}
+	m.Problems = protocol.Resize(m.Problems, r.Count(protocol.MaxListItems, 6))
 	for i := range m.Problems {
 		itemI := &m.Problems[i]
 		itemI.Check = r.Str()
 		itemI.Topic = r.Str()
 		itemI.Text = r.Str()
 	}
-	if n := r.Count(protocol.MaxListItems, 4); n > cap(m.Topics) {
-		m.Topics = make([]TopicHealth, n)
-	} else {
-		m.Topics = m.Topics[:n]
-	}
+	m.Topics = protocol.Resize(m.Topics, r.Count(protocol.MaxListItems, 4))
 	for i := range m.Topics {
 		itemI := &m.Topics[i]
 		itemI.Topic = r.Str()
 		itemI.State = r.Str()
 	}
+	return r.Done("HEALTH reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *LogLevel) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LogLevel) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOG_LEVEL")
-}
-
-func (m *LogLevel) appendTo(dst []byte) []byte {
+func (m *LogLevel) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Level)
 	dst = binary.BigEndian.AppendUint32(dst, m.Millis)
 	return dst
 }
 
-func (m *LogLevel) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LogLevel) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LogLevel{}
 	m.Level = r.Str()
 	m.Millis = r.U32()
+	return r.Done("LOG_LEVEL")
 }
 
 // AppendTo appends the message to dst.
-func (m *LogLevelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LogLevelReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOG_LEVEL reply")
-}
-
-func (m *LogLevelReply) appendTo(dst []byte) []byte {
+func (m *LogLevelReply) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Level)
 	dst = protocol.AppendStr(dst, m.Before)
 	dst = protocol.AppendStr(dst, m.Configured)
@@ -557,45 +420,33 @@ func (m *LogLevelReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *LogLevelReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LogLevelReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LogLevelReply{}
 	m.Level = r.Str()
 	m.Before = r.Str()
 	m.Configured = r.Str()
 	m.LeftMillis = r.U32()
+	return r.Done("LOG_LEVEL reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *LogLines) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LogLines) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOG_LINES")
-}
-
-func (m *LogLines) appendTo(dst []byte) []byte {
+func (m *LogLines) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.After)
 	return dst
 }
 
-func (m *LogLines) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LogLines) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LogLines{}
 	m.After = r.U64()
+	return r.Done("LOG_LINES")
 }
 
 // AppendTo appends the message to dst.
-func (m *LogLinesReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LogLinesReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOG_LINES reply")
-}
-
-func (m *LogLinesReply) appendTo(dst []byte) []byte {
+func (m *LogLinesReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint64(dst, m.Last)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Lines)))
@@ -605,18 +456,17 @@ func (m *LogLinesReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *LogLinesReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LogLinesReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LogLinesReply{}
 	m.More = r.U8() != 0
 	m.Last = r.U64()
-	if n := r.Count(MaxLines, 2); n > cap(m.Lines) {
-		m.Lines = make([]string, n)
-	} else {
-		m.Lines = m.Lines[:n]
-	}
+	m.Lines = protocol.Resize(m.Lines, r.Count(MaxLines, 2))
 	for i := range m.Lines {
 		m.Lines[i] = r.Str()
 	}
+	return r.Done("LOG_LINES reply")
 }
 
 const minSizeTopicReplicas = 14 // bytes, with empty strings and lists
@@ -624,16 +474,7 @@ const minSizeTopicReplicas = 14 // bytes, with empty strings and lists
 const minSizeReplicaCount = 3 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *ReplicaPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ReplicaPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TOPIC_REPLICAS reply")
-}
-
-func (m *ReplicaPage) appendTo(dst []byte) []byte {
+func (m *ReplicaPage) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Topics)))
 	for i := range m.Topics {
@@ -651,23 +492,17 @@ func (m *ReplicaPage) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ReplicaPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ReplicaPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ReplicaPage{}
 	m.More = r.U8() != 0
-	if n := r.Count(protocol.MaxListItems, 14); n > cap(m.Topics) {
-		m.Topics = make([]TopicReplicas, n)
-	} else {
-		m.Topics = m.Topics[:n]
-	}
+	m.Topics = protocol.Resize(m.Topics, r.Count(protocol.MaxListItems, 14))
 	for i := range m.Topics {
 		itemI := &m.Topics[i]
 		itemI.Name = r.Str()
 		itemI.ID = r.U64()
-		if n := r.Count(protocol.MaxPartitions, 3); n > cap(itemI.Partitions) {
-			itemI.Partitions = make([]ReplicaCount, n)
-		} else {
-			itemI.Partitions = itemI.Partitions[:n]
-		}
+		itemI.Partitions = protocol.Resize(itemI.Partitions, r.Count(protocol.MaxPartitions, 3))
 		for j := range itemI.Partitions {
 			itemJ := &itemI.Partitions[j]
 			itemJ.Replicas = r.U8()
@@ -675,19 +510,11 @@ func (m *ReplicaPage) decode(r *protocol.Fields) {
 			itemJ.InSync = r.U8()
 		}
 	}
+	return r.Done("TOPIC_REPLICAS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *RestoreBegin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RestoreBegin) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RESTORE_BEGIN")
-}
-
-func (m *RestoreBegin) appendTo(dst []byte) []byte {
+func (m *RestoreBegin) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Source)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
 	for i := range m.Settings {
@@ -698,52 +525,36 @@ func (m *RestoreBegin) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *RestoreBegin) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RestoreBegin) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RestoreBegin{}
 	m.Source = r.Str()
-	if n := r.Count(256, 10); n > cap(m.Settings) {
-		m.Settings = make([]protocol.Setting, n)
-	} else {
-		m.Settings = m.Settings[:n]
-	}
+	m.Settings = protocol.Resize(m.Settings, r.Count(256, 10))
 	for i := range m.Settings {
 		itemI := &m.Settings[i]
 		itemI.ID = protocol.SettingID(r.U16())
 		itemI.Value = r.U64()
 	}
+	return r.Done("RESTORE_BEGIN")
 }
 
 // AppendTo appends the message to dst.
-func (m *RestoreID) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RestoreID) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("restore id")
-}
-
-func (m *RestoreID) appendTo(dst []byte) []byte {
+func (m *RestoreID) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Restore)
 	return dst
 }
 
-func (m *RestoreID) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RestoreID) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RestoreID{}
 	m.Restore = r.U64()
+	return r.Done("restore id")
 }
 
 // AppendTo appends the message to dst.
-func (m *RestoreStep) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RestoreStep) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RESTORE_STEP")
-}
-
-func (m *RestoreStep) appendTo(dst []byte) []byte {
+func (m *RestoreStep) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Restore)
 	dst = append(dst, uint8(m.Action))
 	dst = binary.BigEndian.AppendUint64(dst, m.Chunk)
@@ -751,32 +562,29 @@ func (m *RestoreStep) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *RestoreStep) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RestoreStep) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RestoreStep{}
 	m.Restore = r.U64()
 	m.Action = RestoreAction(r.U8())
 	m.Chunk = r.U64()
 	m.Data = r.Str()
+	return r.Done("RESTORE_STEP")
 }
 
 // AppendTo appends the message to dst.
-func (m *encodedStatus) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *encodedStatus) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RESTORE_STEP reply")
-}
-
-func (m *encodedStatus) appendTo(dst []byte) []byte {
+func (m *encodedStatus) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.JSON)
 	return dst
 }
 
-func (m *encodedStatus) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *encodedStatus) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = encodedStatus{}
 	m.JSON = r.Str()
+	return r.Done("RESTORE_STEP reply")
 }
 
 // AppendTo appends the message to dst.
@@ -784,8 +592,8 @@ func (m *Routes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.
 func (m *Routes) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
 	return r.Done("ROUTES reply")
 }
 
@@ -817,11 +625,7 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 	*m = encodedRoutes{}
 	m.Self = r.U64()
 	m.Topic = r.U64()
-	if n := r.Count(255, 13); n > cap(m.Nodes) {
-		m.Nodes = make([]RouteNode, n)
-	} else {
-		m.Nodes = m.Nodes[:n]
-	}
+	m.Nodes = protocol.Resize(m.Nodes, r.Count(255, 13))
 	for i := range m.Nodes {
 		itemI := &m.Nodes[i]
 		itemI.ID = r.U64()
@@ -829,20 +633,12 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 		itemI.Zone = r.Str()
 		itemI.Up = r.U8() != 0
 	}
-	if n := r.Count(protocol.MaxPartitions, 9); n > cap(m.Partitions) {
-		m.Partitions = make([]encodedRoute, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = protocol.Resize(m.Partitions, r.Count(protocol.MaxPartitions, 9))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.Leader = r.U8()
 		itemI.Term = r.U32()
-		if n := r.Count(255, 1); n > cap(itemI.Replicas) {
-			itemI.Replicas = make([]uint8, n)
-		} else {
-			itemI.Replicas = itemI.Replicas[:n]
-		}
+		itemI.Replicas = protocol.Resize(itemI.Replicas, r.Count(255, 1))
 		for j := range itemI.Replicas {
 			itemI.Replicas[j] = r.U8()
 		}
@@ -850,78 +646,51 @@ func (m *encodedRoutes) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *StatusRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *StatusRequest) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_STATUS")
-}
-
-func (m *StatusRequest) appendTo(dst []byte) []byte {
+func (m *StatusRequest) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.From)
 	return dst
 }
 
-func (m *StatusRequest) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *StatusRequest) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = StatusRequest{}
 	m.From = r.U32()
+	return r.Done("CLUSTER_STATUS")
 }
 
 // AppendTo appends the message to dst.
-func (m *StatusReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *StatusReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_STATUS reply")
-}
-
-func (m *StatusReply) appendTo(dst []byte) []byte {
+func (m *StatusReply) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.JSON)
 	return dst
 }
 
-func (m *StatusReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *StatusReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = StatusReply{}
 	m.JSON = r.Str()
+	return r.Done("CLUSTER_STATUS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Transfer) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Transfer) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_TRANSFER")
-}
-
-func (m *Transfer) appendTo(dst []byte) []byte {
+func (m *Transfer) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.To)
 	return dst
 }
 
-func (m *Transfer) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Transfer) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Transfer{}
 	m.Partition = r.U32()
 	m.To = r.Str()
+	return r.Done("CLUSTER_TRANSFER")
 }
 
 // AppendTo appends the message to dst.
-func (m *VerifyRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *VerifyRequest) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_VERIFY")
-}
-
-func (m *VerifyRequest) appendTo(dst []byte) []byte {
+func (m *VerifyRequest) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.From)
 	dst = binary.BigEndian.AppendUint64(dst, m.To)
@@ -929,30 +698,27 @@ func (m *VerifyRequest) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *VerifyRequest) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *VerifyRequest) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = VerifyRequest{}
 	m.Partition = r.U32()
 	m.From = r.U64()
 	m.To = r.U64()
 	m.Wait = r.U8() != 0
+	return r.Done("CLUSTER_VERIFY")
 }
 
 // AppendTo appends the message to dst.
-func (m *verifyReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *verifyReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CLUSTER_VERIFY reply")
-}
-
-func (m *verifyReply) appendTo(dst []byte) []byte {
+func (m *verifyReply) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.JSON)
 	return dst
 }
 
-func (m *verifyReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *verifyReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = verifyReply{}
 	m.JSON = r.Str()
+	return r.Done("CLUSTER_VERIFY reply")
 }

@@ -26,25 +26,19 @@ func (m *Request) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Reply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Reply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("BIND reply")
-}
-
-func (m *Reply) appendTo(dst []byte) []byte {
+func (m *Reply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Handle)
 	dst = protocol.AppendStr(dst, m.Scope)
 	return dst
 }
 
-func (m *Reply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Reply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Reply{}
 	m.Handle = r.U32()
 	m.Scope = r.Str()
+	return r.Done("BIND reply")
 }
 
 func (m *Scope) appendTo(dst []byte) []byte {
@@ -68,11 +62,7 @@ func (m *Scope) decode(r *protocol.Fields) {
 	m.Confirmed = r.U8() != 0
 	m.Topic = r.U64()
 	m.Version = r.U64()
-	if n := r.Count(protocol.MaxPartitions, 17); n > cap(m.Ends) {
-		m.Ends = make([]End, n)
-	} else {
-		m.Ends = m.Ends[:n]
-	}
+	m.Ends = protocol.Resize(m.Ends, r.Count(protocol.MaxPartitions, 17))
 	for i := range m.Ends {
 		itemI := &m.Ends[i]
 		itemI.Known = r.U8() != 0

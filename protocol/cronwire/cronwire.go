@@ -68,7 +68,7 @@ func ParseMissed(name string) (Missed, error) {
 //
 // It must have passed Check before it is encoded.
 //
-//wire:message name=CronSpec,label=CRON_PUT
+//wire:message name=CronSpec,nested,label=CRON_PUT
 type Spec struct {
 	Name       string        // unique in the topic; follows the rules of topic names
 	Expression string        // five cron fields, a shorthand such as @daily, or @every and a duration
@@ -195,7 +195,7 @@ type Delete struct{ Name string }
 
 // Record is the body of a CRON control record: a schedule was created, changed, paused, resumed or removed.
 //
-//wire:message name=CronRecord,label=CRON record
+//wire:message name=CronRecord,nested,label=CRON record
 type Record struct {
 	Removed bool // then spec has only a name
 	Paused  bool
@@ -215,7 +215,7 @@ func ReadRecord(f *protocol.Fields) (m Record) {
 
 // FireRecord is the body of a CRON_FIRE control record: an occurrence is to be published, or occurrences were skipped.
 //
-//wire:message name=CronFireRecord,label=CRON_FIRE record
+//wire:message name=CronFireRecord,nested,label=CRON_FIRE record
 type FireRecord struct {
 	Name      string
 	Time      uint64 `wire:"means=time"` // the occurrence; without a ticket, the last one that was skipped

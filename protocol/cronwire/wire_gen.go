@@ -10,16 +10,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Spec) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Spec) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_PUT")
-}
-
-func (m *Spec) appendTo(dst []byte) []byte {
+func (m *Spec) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = protocol.AppendStr(dst, m.Expression)
 	dst = protocol.AppendStr(dst, m.Zone)
@@ -31,6 +22,13 @@ func (m *Spec) appendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.HasValue))
 	dst = protocol.AppendStr(dst, m.Value)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Spec) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("CRON_PUT")
 }
 
 func (m *Spec) decode(r *protocol.Fields) {
@@ -48,17 +46,8 @@ func (m *Spec) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Info) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Info) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("description of a schedule")
-}
-
-func (m *Info) appendTo(dst []byte) []byte {
-	dst = m.Spec.appendTo(dst)
+func (m *Info) AppendTo(dst []byte) []byte {
+	dst = m.Spec.AppendTo(dst)
 	dst = append(dst, bit.Of[uint8](m.Hidden))
 	dst = append(dst, bit.Of[uint8](m.Paused))
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
@@ -74,6 +63,13 @@ func (m *Info) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// Decode reads the message from src.
+func (m *Info) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("description of a schedule")
+}
+
 func (m *Info) decode(r *protocol.Fields) {
 	*m = Info{}
 	m.Spec.decode(r)
@@ -85,156 +81,116 @@ func (m *Info) decode(r *protocol.Fields) {
 	m.Skipped = r.U64()
 	m.Pending = r.U64()
 	m.Problem = r.Str()
-	if n := r.Count(MaxTimes, 8); n > cap(m.Next) {
-		m.Next = make([]uint64, n)
-	} else {
-		m.Next = m.Next[:n]
-	}
+	m.Next = protocol.Resize(m.Next, r.Count(MaxTimes, 8))
 	for i := range m.Next {
 		m.Next[i] = r.U64()
 	}
 }
 
 // AppendTo appends the message to dst.
-func (m *PutReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PutReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_PUT reply")
-}
-
-func (m *PutReply) appendTo(dst []byte) []byte {
+func (m *PutReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Created))
 	dst = append(dst, bit.Of[uint8](m.Changed))
-	dst = m.Info.appendTo(dst)
+	dst = m.Info.AppendTo(dst)
 	return dst
 }
 
-func (m *PutReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *PutReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = PutReply{}
 	m.Created = r.U8() != 0
 	m.Changed = r.U8() != 0
 	m.Info.decode(r)
+	return r.Done("CRON_PUT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_LIST")
-}
-
-func (m *List) appendTo(dst []byte) []byte {
+func (m *List) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = protocol.AppendStr(dst, m.After)
 	dst = binary.BigEndian.AppendUint32(dst, m.Times)
 	return dst
 }
 
-func (m *List) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *List) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = List{}
 	m.Name = r.Str()
 	m.After = r.Str()
 	m.Times = r.U32()
+	return r.Done("CRON_LIST")
 }
 
 // AppendTo appends the message to dst.
-func (m *ListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ListReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_LIST reply")
-}
-
-func (m *ListReply) appendTo(dst []byte) []byte {
+func (m *ListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *ListReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ListReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ListReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxPage, 60); n > cap(m.Items) {
-		m.Items = make([]Info, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxPage, 60))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("CRON_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Pause) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
+func (m *Pause) AppendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(dst, m.Name)
+	dst = append(dst, bit.Of[uint8](m.Paused))
+	return dst
+}
 
 // Decode reads the message from src.
 func (m *Pause) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_PAUSE")
-}
-
-func (m *Pause) appendTo(dst []byte) []byte {
-	dst = protocol.AppendStr(dst, m.Name)
-	dst = append(dst, bit.Of[uint8](m.Paused))
-	return dst
-}
-
-func (m *Pause) decode(r *protocol.Fields) {
+	r := new(protocol.FieldsOf(src))
 	*m = Pause{}
 	m.Name = r.Str()
 	m.Paused = r.U8() != 0
+	return r.Done("CRON_PAUSE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Delete) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Delete) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_DELETE")
-}
-
-func (m *Delete) appendTo(dst []byte) []byte {
+func (m *Delete) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	return dst
 }
 
-func (m *Delete) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Delete) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Delete{}
 	m.Name = r.Str()
+	return r.Done("CRON_DELETE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Record) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Record) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON record")
-}
-
-func (m *Record) appendTo(dst []byte) []byte {
+func (m *Record) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Removed))
 	dst = append(dst, bit.Of[uint8](m.Paused))
 	dst = binary.BigEndian.AppendUint64(dst, m.After)
-	dst = m.Spec.appendTo(dst)
+	dst = m.Spec.AppendTo(dst)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Record) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("CRON record")
 }
 
 func (m *Record) decode(r *protocol.Fields) {
@@ -246,22 +202,20 @@ func (m *Record) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *FireRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *FireRecord) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_FIRE record")
-}
-
-func (m *FireRecord) appendTo(dst []byte) []byte {
+func (m *FireRecord) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Time)
 	dst = binary.BigEndian.AppendUint64(dst, m.Skipped)
 	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *FireRecord) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("CRON_FIRE record")
 }
 
 func (m *FireRecord) decode(r *protocol.Fields) {
@@ -274,51 +228,39 @@ func (m *FireRecord) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Declaration) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Declaration) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_DECLARE")
-}
-
-func (m *Declaration) appendTo(dst []byte) []byte {
-	dst = m.Spec.appendTo(dst)
+func (m *Declaration) AppendTo(dst []byte) []byte {
+	dst = m.Spec.AppendTo(dst)
 	dst = binary.BigEndian.AppendUint64(dst, m.Revision)
 	dst = append(dst, bit.Of[uint8](m.Remove))
 	return dst
 }
 
-func (m *Declaration) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Declaration) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Declaration{}
 	m.Spec.decode(r)
 	m.Revision = r.U64()
 	m.Remove = r.U8() != 0
+	return r.Done("CRON_DECLARE")
 }
 
 // AppendTo appends the message to dst.
-func (m *DeclareReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DeclareReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("CRON_DECLARE reply")
-}
-
-func (m *DeclareReply) appendTo(dst []byte) []byte {
+func (m *DeclareReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Revision)
 	dst = append(dst, bit.Of[uint8](m.Created))
 	dst = append(dst, bit.Of[uint8](m.Changed))
-	dst = m.Info.appendTo(dst)
+	dst = m.Info.AppendTo(dst)
 	return dst
 }
 
-func (m *DeclareReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DeclareReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DeclareReply{}
 	m.Revision = r.U64()
 	m.Created = r.U8() != 0
 	m.Changed = r.U8() != 0
 	m.Info.decode(r)
+	return r.Done("CRON_DECLARE reply")
 }

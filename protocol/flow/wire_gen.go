@@ -10,16 +10,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *DeadSteps) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DeadSteps) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("DEAD_STEPS record")
-}
-
-func (m *DeadSteps) appendTo(dst []byte) []byte {
+func (m *DeadSteps) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint32(dst, m.Forget)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Deaths)))
@@ -32,21 +23,20 @@ func (m *DeadSteps) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *DeadSteps) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DeadSteps) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DeadSteps{}
 	m.Generation = r.U32()
 	m.Forget = r.U32()
-	if n := r.Count(protocol.MaxDataFrame, 24); n > cap(m.Deaths) {
-		m.Deaths = make([]Death, n)
-	} else {
-		m.Deaths = m.Deaths[:n]
-	}
+	m.Deaths = protocol.Resize(m.Deaths, r.Count(protocol.MaxDataFrame, 24))
 	for i := range m.Deaths {
 		itemI := &m.Deaths[i]
 		itemI.Offset = r.U64()
 		itemI.Fingerprint = r.U64()
 		itemI.CallbackOf = r.U64()
 	}
+	return r.Done("DEAD_STEPS record")
 }
 
 // AppendTo appends the message to dst.
@@ -54,22 +44,13 @@ func (m *Page) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
 
 // Decode reads the message from src.
 func (m *Page) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
 	return r.Done("JOB_FLOWS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_FLOWS")
-}
-
-func (m *List) appendTo(dst []byte) []byte {
+func (m *List) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Queue)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(m.After.At))
@@ -80,7 +61,9 @@ func (m *List) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *List) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *List) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = List{}
 	m.Partition = r.U32()
 	m.Queue = r.Str()
@@ -89,6 +72,7 @@ func (m *List) decode(r *protocol.Fields) {
 	m.After.Partition = r.U32()
 	m.After.Offset = r.U64()
 	m.Limit = r.U32()
+	return r.Done("JOB_FLOWS")
 }
 
 func (m *encodedPage) appendTo(dst []byte) []byte {
@@ -115,11 +99,7 @@ func (m *encodedPage) appendTo(dst []byte) []byte {
 func (m *encodedPage) decode(r *protocol.Fields) {
 	*m = encodedPage{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxPage, 80); n > cap(m.Flows) {
-		m.Flows = make([]encodedOpen, n)
-	} else {
-		m.Flows = m.Flows[:n]
-	}
+	m.Flows = protocol.Resize(m.Flows, r.Count(MaxPage, 80))
 	for i := range m.Flows {
 		itemI := &m.Flows[i]
 		itemI.First.At = int64(r.U64())

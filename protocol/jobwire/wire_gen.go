@@ -10,16 +10,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Branches) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Branches) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_BRANCHES")
-}
-
-func (m *Branches) appendTo(dst []byte) []byte {
+func (m *Branches) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
 	dst = protocol.AppendStr(dst, m.Queue.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
@@ -33,7 +24,9 @@ func (m *Branches) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Branches) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Branches) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Branches{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
@@ -45,19 +38,11 @@ func (m *Branches) decode(r *protocol.Fields) {
 	m.Serial = r.U64()
 	m.From = r.U32()
 	m.Skim = r.U8() != 0
+	return r.Done("JOB_BRANCHES")
 }
 
 // AppendTo appends the message to dst.
-func (m *BranchesPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *BranchesPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_BRANCHES reply")
-}
-
-func (m *BranchesPage) appendTo(dst []byte) []byte {
+func (m *BranchesPage) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
 	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
 	dst = append(dst, uint8(m.State))
@@ -72,7 +57,9 @@ func (m *BranchesPage) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *BranchesPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *BranchesPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = BranchesPage{}
 	m.Offset = r.U64()
 	m.Ticket = r.U64()
@@ -80,28 +67,16 @@ func (m *BranchesPage) decode(r *protocol.Fields) {
 	m.Relaying = r.U8() != 0
 	m.Successors = r.U32()
 	m.Next = r.U32()
-	if n := r.Count(MaxBranches, 52); n > cap(m.Links) {
-		m.Links = make([]Link, n)
-	} else {
-		m.Links = m.Links[:n]
-	}
+	m.Links = protocol.Resize(m.Links, r.Count(MaxBranches, 52))
 	for i := range m.Links {
 		itemI := &m.Links[i]
 		itemI.decode(r)
 	}
+	return r.Done("JOB_BRANCHES reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *DelayedJob) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DelayedJob) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEDULE_CANCEL_JOB")
-}
-
-func (m *DelayedJob) appendTo(dst []byte) []byte {
+func (m *DelayedJob) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Queue)
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
@@ -109,36 +84,33 @@ func (m *DelayedJob) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *DelayedJob) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DelayedJob) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DelayedJob{}
 	m.Partition = r.U32()
 	m.Queue = r.Str()
 	m.Index = r.U64()
 	m.IDHash = r.U64()
+	return r.Done("SCHEDULE_CANCEL_JOB")
 }
 
 // AppendTo appends the message to dst.
-func (m *DelayedRead) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DelayedRead) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEDULE_READ")
-}
-
-func (m *DelayedRead) appendTo(dst []byte) []byte {
+func (m *DelayedRead) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
 	dst = binary.BigEndian.AppendUint32(dst, m.From)
 	return dst
 }
 
-func (m *DelayedRead) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DelayedRead) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DelayedRead{}
 	m.Partition = r.U32()
 	m.Index = r.U64()
 	m.From = r.U32()
+	return r.Done("SCHEDULE_READ")
 }
 
 func (m *Details) appendTo(dst []byte) []byte {
@@ -206,16 +178,7 @@ func (m *Link) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Find) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Find) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_FIND")
-}
-
-func (m *Find) appendTo(dst []byte) []byte {
+func (m *Find) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
 	dst = protocol.AppendStr(dst, m.Queue.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
@@ -225,7 +188,9 @@ func (m *Find) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Find) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Find) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Find{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
@@ -233,41 +198,27 @@ func (m *Find) decode(r *protocol.Fields) {
 	m.SourceTopic = r.U64()
 	m.SourcePartition = r.U32()
 	m.Serial = r.U64()
+	return r.Done("JOB_FIND")
 }
 
 // AppendTo appends the message to dst.
-func (m *Position) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Position) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_FIND reply")
-}
-
-func (m *Position) appendTo(dst []byte) []byte {
+func (m *Position) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
 	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
 	return dst
 }
 
-func (m *Position) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Position) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Position{}
 	m.Offset = r.U64()
 	m.Ticket = r.U64()
+	return r.Done("JOB_FIND reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Parts) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Parts) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_PARTS")
-}
-
-func (m *Parts) appendTo(dst []byte) []byte {
+func (m *Parts) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
 	dst = protocol.AppendStr(dst, m.Queue.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
@@ -278,7 +229,9 @@ func (m *Parts) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Parts) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Parts) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Parts{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
@@ -287,19 +240,11 @@ func (m *Parts) decode(r *protocol.Fields) {
 	m.Returned = r.U8() != 0
 	m.Skip = r.U32()
 	m.Limit = r.U32()
+	return r.Done("JOB_PARTS")
 }
 
 // AppendTo appends the message to dst.
-func (m *PartsPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PartsPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_PARTS reply")
-}
-
-func (m *PartsPage) appendTo(dst []byte) []byte {
+func (m *PartsPage) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Total)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Parts)))
 	for i := range m.Parts {
@@ -309,25 +254,17 @@ func (m *PartsPage) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *PartsPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *PartsPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = PartsPage{}
 	m.Total = r.U32()
-	if n := r.Count(MaxParts, 136); n > cap(m.Parts) {
-		m.Parts = make([]Finding, n)
-	} else {
-		m.Parts = m.Parts[:n]
-	}
+	m.Parts = protocol.Resize(m.Parts, r.Count(MaxParts, 136))
 	for i := range m.Parts {
 		itemI := &m.Parts[i]
 		itemI.decode(r)
 	}
-}
-
-// Decode reads the message from src.
-func (m *ResultRead) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_RESULT")
+	return r.Done("JOB_PARTS reply")
 }
 
 func (m *ResultRead) appendTo(dst []byte) []byte {
@@ -340,7 +277,9 @@ func (m *ResultRead) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ResultRead) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ResultRead) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ResultRead{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
@@ -349,39 +288,25 @@ func (m *ResultRead) decode(r *protocol.Fields) {
 	m.Index = r.U64()
 	m.From = r.U32()
 	m.afterDecode(r)
+	return r.Done("JOB_RESULT")
 }
 
 // AppendTo appends the message to dst.
-func (m *ResultPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ResultPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_RESULT reply")
-}
-
-func (m *ResultPage) appendTo(dst []byte) []byte {
+func (m *ResultPage) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Data)
 	return dst
 }
 
-func (m *ResultPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ResultPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ResultPage{}
 	m.Data = r.Str()
+	return r.Done("JOB_RESULT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Selection) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Selection) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("selection of messages")
-}
-
-func (m *Selection) appendTo(dst []byte) []byte {
+func (m *Selection) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Offsets)))
@@ -391,31 +316,21 @@ func (m *Selection) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Selection) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Selection) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Selection{}
 	m.Partition = r.U32()
 	m.Name = r.Str()
-	if n := r.Count(MaxSelected, 8); n > cap(m.Offsets) {
-		m.Offsets = make([]uint64, n)
-	} else {
-		m.Offsets = m.Offsets[:n]
-	}
+	m.Offsets = protocol.Resize(m.Offsets, r.Count(MaxSelected, 8))
 	for i := range m.Offsets {
 		m.Offsets[i] = r.U64()
 	}
+	return r.Done("selection of messages")
 }
 
 // AppendTo appends the message to dst.
-func (m *Report) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Report) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("report on messages")
-}
-
-func (m *Report) appendTo(dst []byte) []byte {
+func (m *Report) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
@@ -426,32 +341,22 @@ func (m *Report) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Report) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Report) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Report{}
-	if n := r.Count(MaxSelected, 4); n > cap(m.Items) {
-		m.Items = make([]Item, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxSelected, 4))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.State = protocol.MessageState(r.U8())
 		itemI.Done = r.U8() != 0
 		itemI.Error = r.Str()
 	}
+	return r.Done("report on messages")
 }
 
 // AppendTo appends the message to dst.
-func (m *DelayedPeek) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DelayedPeek) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEDULE_PEEK")
-}
-
-func (m *DelayedPeek) appendTo(dst []byte) []byte {
+func (m *DelayedPeek) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Due)
 	dst = binary.BigEndian.AppendUint64(dst, m.Index)
@@ -459,27 +364,21 @@ func (m *DelayedPeek) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *DelayedPeek) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DelayedPeek) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DelayedPeek{}
 	m.Partition = r.U32()
 	m.Due = r.U64()
 	m.Index = r.U64()
 	m.Limit = r.U32()
+	return r.Done("SCHEDULE_PEEK")
 }
 
 const minSizeDelayed = 34 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *DelayedPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *DelayedPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEDULE_PEEK reply")
-}
-
-func (m *DelayedPage) appendTo(dst []byte) []byte {
+func (m *DelayedPage) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -499,14 +398,12 @@ func (m *DelayedPage) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *DelayedPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *DelayedPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = DelayedPage{}
 	m.More = r.U8() != 0
-	if n := r.Count(MaxDelayed, 34); n > cap(m.Items) {
-		m.Items = make([]Delayed, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxDelayed, 34))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Index = r.U64()
@@ -521,19 +418,11 @@ func (m *DelayedPage) decode(r *protocol.Fields) {
 		itemI.Headers = r.Str()
 		itemI.Value = r.Str()
 	}
+	return r.Done("SCHEDULE_PEEK reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Lookups) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Lookups) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_LOOKUP")
-}
-
-func (m *Lookups) appendTo(dst []byte) []byte {
+func (m *Lookups) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
 	dst = protocol.AppendStr(dst, m.Queue.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
@@ -548,28 +437,27 @@ func (m *Lookups) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Lookups) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Lookups) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Lookups{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
 	m.Queue.TopicID = r.U64()
 	m.Search = Search(r.U8())
-	if n := r.Count(MaxLookups, 18); n > cap(m.Jobs) {
-		m.Jobs = make([]Selector, n)
-	} else {
-		m.Jobs = m.Jobs[:n]
-	}
+	m.Jobs = protocol.Resize(m.Jobs, r.Count(MaxLookups, 18))
 	for i := range m.Jobs {
 		itemI := &m.Jobs[i]
 		itemI.Offset = r.U64()
 		itemI.Ticket = r.U64()
 		itemI.ID = r.Str()
 	}
+	return r.Done("JOB_LOOKUP")
 }
 
 func (m *Finding) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Code))
-	dst = m.Status.appendTo(dst)
+	dst = m.Status.AppendTo(dst)
 	dst = protocol.AppendStr(dst, m.ResultError)
 	dst = binary.BigEndian.AppendUint32(dst, m.ExpiryMillis)
 	dst = binary.BigEndian.AppendUint64(dst, m.SupersededBy)
@@ -587,19 +475,12 @@ func (m *Finding) decode(r *protocol.Fields) {
 	m.Details.decode(r)
 }
 
-// Decode reads the message from src.
-func (m *Findings) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_LOOKUP reply")
-}
-
 func (m *Findings) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for i := range m.Jobs {
 		itemI := &m.Jobs[i]
 		dst = binary.BigEndian.AppendUint16(dst, uint16(itemI.Code))
-		dst = itemI.Status.appendTo(dst)
+		dst = itemI.Status.AppendTo(dst)
 		dst = protocol.AppendStr(dst, itemI.ResultError)
 		dst = binary.BigEndian.AppendUint32(dst, itemI.ExpiryMillis)
 		dst = binary.BigEndian.AppendUint64(dst, itemI.SupersededBy)
@@ -607,13 +488,11 @@ func (m *Findings) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Findings) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Findings) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Findings{}
-	if n := r.Count(MaxLookups, 57); n > cap(m.Jobs) {
-		m.Jobs = make([]Finding, n)
-	} else {
-		m.Jobs = m.Jobs[:n]
-	}
+	m.Jobs = protocol.Resize(m.Jobs, r.Count(MaxLookups, 57))
 	for i := range m.Jobs {
 		itemI := &m.Jobs[i]
 		itemI.Code = protocol.Code(r.U16())
@@ -623,63 +502,43 @@ func (m *Findings) decode(r *protocol.Fields) {
 		itemI.SupersededBy = r.U64()
 	}
 	m.afterDecode(r)
+	return r.Done("JOB_LOOKUP reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *OtherReaders) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OtherReaders) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("OTHER_READERS")
-}
-
-func (m *OtherReaders) appendTo(dst []byte) []byte {
+func (m *OtherReaders) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Name)
 	return dst
 }
 
-func (m *OtherReaders) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *OtherReaders) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = OtherReaders{}
 	m.Partition = r.U32()
 	m.Name = r.Str()
+	return r.Done("OTHER_READERS")
 }
 
 // AppendTo appends the message to dst.
-func (m *Readers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Readers) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("OTHER_READERS reply")
-}
-
-func (m *Readers) appendTo(dst []byte) []byte {
+func (m *Readers) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Subscription)
 	dst = protocol.AppendStr(dst, m.Group)
 	return dst
 }
 
-func (m *Readers) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Readers) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Readers{}
 	m.Subscription = r.Str()
 	m.Group = r.Str()
+	return r.Done("OTHER_READERS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Status) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Status) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("job status")
-}
-
-func (m *Status) appendTo(dst []byte) []byte {
+func (m *Status) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Offset)
 	dst = binary.BigEndian.AppendUint64(dst, m.Ticket)
 	dst = append(dst, uint8(m.State))
@@ -690,6 +549,13 @@ func (m *Status) appendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Result)
 	dst = binary.BigEndian.AppendUint64(dst, m.TopicID)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Status) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("job status")
 }
 
 func (m *Status) decode(r *protocol.Fields) {
@@ -706,16 +572,7 @@ func (m *Status) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Watch) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Watch) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_WATCH")
-}
-
-func (m *Watch) appendTo(dst []byte) []byte {
+func (m *Watch) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Queue.Partition)
 	dst = protocol.AppendStr(dst, m.Queue.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Queue.TopicID)
@@ -724,26 +581,20 @@ func (m *Watch) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Watch) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Watch) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Watch{}
 	m.Queue.Partition = r.U32()
 	m.Queue.Name = r.Str()
 	m.Queue.TopicID = r.U64()
 	m.Cursor = r.U64()
 	m.HoldMillis = r.U32()
+	return r.Done("JOB_WATCH")
 }
 
 // AppendTo appends the message to dst.
-func (m *Changes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Changes) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JOB_WATCH reply")
-}
-
-func (m *Changes) appendTo(dst []byte) []byte {
+func (m *Changes) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Cursor)
 	dst = append(dst, bit.Of[uint8](m.Missed))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.List)))
@@ -756,19 +607,18 @@ func (m *Changes) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Changes) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Changes) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Changes{}
 	m.Cursor = r.U64()
 	m.Missed = r.U8() != 0
-	if n := r.Count(MaxChanges, 17); n > cap(m.List) {
-		m.List = make([]Change, n)
-	} else {
-		m.List = m.List[:n]
-	}
+	m.List = protocol.Resize(m.List, r.Count(MaxChanges, 17))
 	for i := range m.List {
 		itemI := &m.List[i]
 		itemI.Kind = ChangeKind(r.U8())
 		itemI.From = r.U64()
 		itemI.To = r.U64()
 	}
+	return r.Done("JOB_WATCH reply")
 }

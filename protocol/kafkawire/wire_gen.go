@@ -9,40 +9,25 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *RecordTimesRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RecordTimesRequest) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RECORD_TIMES")
-}
-
-func (m *RecordTimesRequest) appendTo(dst []byte) []byte {
+func (m *RecordTimesRequest) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.From)
 	dst = binary.BigEndian.AppendUint64(dst, m.To)
 	return dst
 }
 
-func (m *RecordTimesRequest) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RecordTimesRequest) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RecordTimesRequest{}
 	m.Partition = r.U32()
 	m.From = r.U64()
 	m.To = r.U64()
+	return r.Done("RECORD_TIMES")
 }
 
 // AppendTo appends the message to dst.
-func (m *RecordTimesPage) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RecordTimesPage) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("RECORD_TIMES reply")
-}
-
-func (m *RecordTimesPage) appendTo(dst []byte) []byte {
+func (m *RecordTimesPage) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
@@ -53,17 +38,16 @@ func (m *RecordTimesPage) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *RecordTimesPage) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RecordTimesPage) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RecordTimesPage{}
 	m.Next = r.U64()
-	if n := r.Count(MaxRecordTimes, 16); n > cap(m.Items) {
-		m.Items = make([]RecordTime, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxRecordTimes, 16))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Offset = r.U64()
 		itemI.Millis = int64(r.U64())
 	}
+	return r.Done("RECORD_TIMES reply")
 }

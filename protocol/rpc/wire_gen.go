@@ -10,20 +10,18 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Preflight) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Preflight) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("PREFLIGHT")
-}
-
-func (m *Preflight) appendTo(dst []byte) []byte {
+func (m *Preflight) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
 	dst = protocol.AppendStr(dst, m.Args)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Preflight) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("PREFLIGHT")
 }
 
 func (m *Preflight) decode(r *protocol.Fields) {
@@ -34,16 +32,7 @@ func (m *Preflight) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *PreflightReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PreflightReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("PREFLIGHT reply")
-}
-
-func (m *PreflightReply) appendTo(dst []byte) []byte {
+func (m *PreflightReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Level))
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.TopicRights))
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.GroupRights))
@@ -52,27 +41,21 @@ func (m *PreflightReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *PreflightReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *PreflightReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = PreflightReply{}
 	m.Level = PreflightLevel(r.U32())
 	m.TopicRights = access.Rights(r.U16())
 	m.GroupRights = access.Rights(r.U16())
 	m.ClusterRights = access.Rights(r.U16())
 	m.Obstacle = r.Str()
+	return r.Done("PREFLIGHT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Rehearsal) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Rehearsal) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("REHEARSE")
-}
-
-func (m *Rehearsal) appendTo(dst []byte) []byte {
-	dst = m.Request.appendTo(dst)
+func (m *Rehearsal) AppendTo(dst []byte) []byte {
+	dst = m.Request.AppendTo(dst)
 	dst = binary.BigEndian.AppendUint32(dst, m.Total.Topics)
 	dst = binary.BigEndian.AppendUint32(dst, m.Total.Partitions)
 	dst = binary.BigEndian.AppendUint32(dst, m.Total.Queues)
@@ -84,7 +67,9 @@ func (m *Rehearsal) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Rehearsal) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Rehearsal) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Rehearsal{}
 	m.Request.decode(r)
 	m.Total.Topics = r.U32()
@@ -95,4 +80,5 @@ func (m *Rehearsal) decode(r *protocol.Fields) {
 	m.InTopic.Partitions = r.U32()
 	m.InTopic.Queues = r.U32()
 	m.InTopic.SchemaBytes = r.U32()
+	return r.Done("REHEARSE")
 }

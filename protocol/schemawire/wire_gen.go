@@ -10,60 +10,39 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Put) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Put) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEMA_PUT")
-}
-
-func (m *Put) appendTo(dst []byte) []byte {
+func (m *Put) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Warn))
 	dst = protocol.AppendStr(dst, m.Document)
 	return dst
 }
 
-func (m *Put) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Put) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Put{}
 	m.Warn = r.U8() != 0
 	m.Document = r.Str()
+	return r.Done("SCHEMA_PUT")
 }
 
 // AppendTo appends the message to dst.
-func (m *Get) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Get) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEMA_GET")
-}
-
-func (m *Get) appendTo(dst []byte) []byte {
+func (m *Get) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Version)
 	return dst
 }
 
-func (m *Get) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Get) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Get{}
 	m.Version = r.U32()
+	return r.Done("SCHEMA_GET")
 }
 
 const minSizeInfo = 33 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *Info) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Info) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("description of a schema")
-}
-
-func (m *Info) appendTo(dst []byte) []byte {
+func (m *Info) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, m.Version)
 	dst = binary.BigEndian.AppendUint32(dst, m.Oldest)
@@ -73,6 +52,13 @@ func (m *Info) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Violations)
 	dst = protocol.AppendStr(dst, m.Document)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Info) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("description of a schema")
 }
 
 func (m *Info) decode(r *protocol.Fields) {
@@ -88,57 +74,41 @@ func (m *Info) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *PutReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *PutReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEMA_PUT reply")
-}
-
-func (m *PutReply) appendTo(dst []byte) []byte {
+func (m *PutReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.Changed))
-	dst = m.Info.appendTo(dst)
+	dst = m.Info.AppendTo(dst)
 	return dst
 }
 
-func (m *PutReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *PutReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = PutReply{}
 	m.Changed = r.U8() != 0
 	m.Info.decode(r)
+	return r.Done("SCHEMA_PUT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *ListReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ListReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SCHEMA_LIST reply")
-}
-
-func (m *ListReply) appendTo(dst []byte) []byte {
+func (m *ListReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *ListReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ListReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ListReply{}
 	m.More = r.U8() != 0
-	if n := r.Count(protocol.MaxListItems, 33); n > cap(m.Items) {
-		m.Items = make([]Info, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(protocol.MaxListItems, 33))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("SCHEMA_LIST reply")
 }

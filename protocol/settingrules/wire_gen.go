@@ -10,16 +10,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *RemovalQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *RemovalQuery) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("REMOVAL_PREVIEW")
-}
-
-func (m *RemovalQuery) appendTo(dst []byte) []byte {
+func (m *RemovalQuery) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
 	for i := range m.Settings {
@@ -30,32 +21,22 @@ func (m *RemovalQuery) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *RemovalQuery) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *RemovalQuery) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = RemovalQuery{}
 	m.Partition = r.U32()
-	if n := r.Count(256, 10); n > cap(m.Settings) {
-		m.Settings = make([]protocol.Setting, n)
-	} else {
-		m.Settings = m.Settings[:n]
-	}
+	m.Settings = protocol.Resize(m.Settings, r.Count(256, 10))
 	for i := range m.Settings {
 		itemI := &m.Settings[i]
 		itemI.ID = protocol.SettingID(r.U16())
 		itemI.Value = r.U64()
 	}
+	return r.Done("REMOVAL_PREVIEW")
 }
 
 // AppendTo appends the message to dst.
-func (m *Removal) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Removal) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("REMOVAL_PREVIEW reply")
-}
-
-func (m *Removal) appendTo(dst []byte) []byte {
+func (m *Removal) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Messages)
 	dst = binary.BigEndian.AppendUint64(dst, m.Bytes)
 	dst = binary.BigEndian.AppendUint64(dst, m.ArchiveMessages)
@@ -67,7 +48,9 @@ func (m *Removal) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Removal) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Removal) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Removal{}
 	m.Messages = r.U64()
 	m.Bytes = r.U64()
@@ -79,19 +62,11 @@ func (m *Removal) decode(r *protocol.Fields) {
 		m.Held = flags&2 != 0
 		m.Gaps = flags&4 != 0
 	}
+	return r.Done("REMOVAL_PREVIEW reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *LossQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LossQuery) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOSS_PREVIEW")
-}
-
-func (m *LossQuery) appendTo(dst []byte) []byte {
+func (m *LossQuery) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Before)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
@@ -103,83 +78,66 @@ func (m *LossQuery) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *LossQuery) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LossQuery) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LossQuery{}
 	m.Partition = r.U32()
 	m.Before = r.U64()
-	if n := r.Count(256, 10); n > cap(m.Settings) {
-		m.Settings = make([]protocol.Setting, n)
-	} else {
-		m.Settings = m.Settings[:n]
-	}
+	m.Settings = protocol.Resize(m.Settings, r.Count(256, 10))
 	for i := range m.Settings {
 		itemI := &m.Settings[i]
 		itemI.ID = protocol.SettingID(r.U16())
 		itemI.Value = r.U64()
 	}
+	return r.Done("LOSS_PREVIEW")
 }
 
 // AppendTo appends the message to dst.
-func (m *Losses) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Losses) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("LOSS_PREVIEW reply")
-}
-
-func (m *Losses) appendTo(dst []byte) []byte {
+func (m *Losses) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Queues)))
 	for i := range m.Queues {
 		itemI := &m.Queues[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Groups)))
 	for i := range m.Groups {
 		itemI := &m.Groups[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *Losses) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Losses) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Losses{}
-	if n := r.Count(MaxLosses, 11); n > cap(m.Queues) {
-		m.Queues = make([]Loss, n)
-	} else {
-		m.Queues = m.Queues[:n]
-	}
+	m.Queues = protocol.Resize(m.Queues, r.Count(MaxLosses, 11))
 	for i := range m.Queues {
 		itemI := &m.Queues[i]
 		itemI.decode(r)
 	}
-	if n := r.Count(MaxLosses, 11); n > cap(m.Groups) {
-		m.Groups = make([]Loss, n)
-	} else {
-		m.Groups = m.Groups[:n]
-	}
+	m.Groups = protocol.Resize(m.Groups, r.Count(MaxLosses, 11))
 	for i := range m.Groups {
 		itemI := &m.Groups[i]
 		itemI.decode(r)
 	}
+	return r.Done("LOSS_PREVIEW reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Loss) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Loss) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("loss")
-}
-
-func (m *Loss) appendTo(dst []byte) []byte {
+func (m *Loss) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = binary.BigEndian.AppendUint64(dst, m.Count)
 	dst = append(dst, bit.Of[uint8](m.AtMost))
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Loss) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("loss")
 }
 
 func (m *Loss) decode(r *protocol.Fields) {
@@ -190,40 +148,25 @@ func (m *Loss) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *QueueContentQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *QueueContentQuery) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("QUEUE_CONTENT")
-}
-
-func (m *QueueContentQuery) appendTo(dst []byte) []byte {
+func (m *QueueContentQuery) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = append(dst, bit.Of[uint8](m.Batches))
 	return dst
 }
 
-func (m *QueueContentQuery) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *QueueContentQuery) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = QueueContentQuery{}
 	m.Partition = r.U32()
 	m.Name = r.Str()
 	m.Batches = r.U8() != 0
+	return r.Done("QUEUE_CONTENT")
 }
 
 // AppendTo appends the message to dst.
-func (m *QueueContent) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *QueueContent) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("QUEUE_CONTENT reply")
-}
-
-func (m *QueueContent) appendTo(dst []byte) []byte {
+func (m *QueueContent) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Ready)
 	dst = binary.BigEndian.AppendUint64(dst, m.Leased)
 	dst = binary.BigEndian.AppendUint64(dst, m.Retrying)
@@ -236,7 +179,9 @@ func (m *QueueContent) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *QueueContent) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *QueueContent) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = QueueContent{}
 	m.Ready = r.U64()
 	m.Leased = r.U64()
@@ -247,19 +192,11 @@ func (m *QueueContent) decode(r *protocol.Fields) {
 	m.HeldMillis = r.U64()
 	m.Batches = r.U64()
 	m.PurgedBatches = r.U64()
+	return r.Done("QUEUE_CONTENT reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *OutcomesQuery) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OutcomesQuery) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("QUEUE_OUTCOMES")
-}
-
-func (m *OutcomesQuery) appendTo(dst []byte) []byte {
+func (m *OutcomesQuery) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Generations)))
 	for i := range m.Generations {
 		dst = binary.BigEndian.AppendUint32(dst, m.Generations[i])
@@ -268,62 +205,42 @@ func (m *OutcomesQuery) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *OutcomesQuery) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *OutcomesQuery) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = OutcomesQuery{}
-	if n := r.Count(protocol.MaxListSubscriptions, 4); n > cap(m.Generations) {
-		m.Generations = make([]uint32, n)
-	} else {
-		m.Generations = m.Generations[:n]
-	}
+	m.Generations = protocol.Resize(m.Generations, r.Count(protocol.MaxListSubscriptions, 4))
 	for i := range m.Generations {
 		m.Generations[i] = r.U32()
 	}
 	m.ByPartition = r.U8() != 0
+	return r.Done("QUEUE_OUTCOMES")
 }
 
 // AppendTo appends the message to dst.
-func (m *OutcomesReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *OutcomesReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("QUEUE_OUTCOMES reply")
-}
-
-func (m *OutcomesReply) appendTo(dst []byte) []byte {
+func (m *OutcomesReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *OutcomesReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *OutcomesReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = OutcomesReply{}
-	if n := r.Count(protocol.MaxPartitions, 40); n > cap(m.Items) {
-		m.Items = make([]Outcomes, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(protocol.MaxPartitions, 40))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("QUEUE_OUTCOMES reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Outcomes) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Outcomes) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("outcomes")
-}
-
-func (m *Outcomes) appendTo(dst []byte) []byte {
+func (m *Outcomes) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Generation)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Cancelled)
@@ -331,6 +248,13 @@ func (m *Outcomes) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Replaced)
 	dst = binary.BigEndian.AppendUint64(dst, m.Skipped)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Outcomes) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("outcomes")
 }
 
 func (m *Outcomes) decode(r *protocol.Fields) {
@@ -344,38 +268,23 @@ func (m *Outcomes) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *CompactionInquiry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *CompactionInquiry) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("COMPACTION_EXPLAIN")
-}
-
-func (m *CompactionInquiry) appendTo(dst []byte) []byte {
+func (m *CompactionInquiry) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = append(dst, bit.Of[uint8](m.Sealed))
 	return dst
 }
 
-func (m *CompactionInquiry) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *CompactionInquiry) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = CompactionInquiry{}
 	m.Partition = r.U32()
 	m.Sealed = r.U8() != 0
+	return r.Done("COMPACTION_EXPLAIN")
 }
 
 // AppendTo appends the message to dst.
-func (m *CompactionExplanation) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *CompactionExplanation) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("COMPACTION_EXPLAIN reply")
-}
-
-func (m *CompactionExplanation) appendTo(dst []byte) []byte {
+func (m *CompactionExplanation) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Refusal)
 	dst = protocol.AppendStr(dst, m.Failure)
 	dst = append(dst, uint8(m.Holder))
@@ -387,7 +296,9 @@ func (m *CompactionExplanation) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *CompactionExplanation) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *CompactionExplanation) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = CompactionExplanation{}
 	m.Refusal = r.Str()
 	m.Failure = r.Str()
@@ -399,6 +310,7 @@ func (m *CompactionExplanation) decode(r *protocol.Fields) {
 		m.HasWork = flags&1 != 0
 		m.Damaged = flags&2 != 0
 	}
+	return r.Done("COMPACTION_EXPLAIN reply")
 }
 
 func (m *sortedLabels) appendTo(dst []byte) []byte {
@@ -413,11 +325,7 @@ func (m *sortedLabels) appendTo(dst []byte) []byte {
 
 func (m *sortedLabels) decode(r *protocol.Fields) {
 	*m = nil
-	if n := r.Count(MaxLabels, 4); n > cap((*m)) {
-		(*m) = make([]label, n)
-	} else {
-		(*m) = (*m)[:n]
-	}
+	(*m) = protocol.Resize((*m), r.Count(MaxLabels, 4))
 	for i := range *m {
 		itemI := &(*m)[i]
 		itemI.Name = r.Str()
@@ -426,16 +334,7 @@ func (m *sortedLabels) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *LabelChange) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LabelChange) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SUBSCRIPTION_LABEL")
-}
-
-func (m *LabelChange) appendTo(dst []byte) []byte {
+func (m *LabelChange) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Name)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Remove)))
 	for i := range m.Remove {
@@ -445,53 +344,37 @@ func (m *LabelChange) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *LabelChange) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LabelChange) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LabelChange{}
 	m.Name = r.Str()
-	if n := r.Count(MaxLabels, 2); n > cap(m.Remove) {
-		m.Remove = make([]string, n)
-	} else {
-		m.Remove = m.Remove[:n]
-	}
+	m.Remove = protocol.Resize(m.Remove, r.Count(MaxLabels, 2))
 	for i := range m.Remove {
 		m.Remove[i] = r.Str()
 	}
 	m.Set.decode(r)
+	return r.Done("SUBSCRIPTION_LABEL")
 }
 
 // AppendTo appends the message to dst.
-func (m *LabelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *LabelReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("SUBSCRIPTION_LABELS reply")
-}
-
-func (m *LabelReply) appendTo(dst []byte) []byte {
+func (m *LabelReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Created)
 	dst = m.Labels.appendTo(dst)
 	return dst
 }
 
-func (m *LabelReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *LabelReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = LabelReply{}
 	m.Created = r.U64()
 	m.Labels.decode(r)
+	return r.Done("SUBSCRIPTION_LABELS reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *TopicDefinition) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicDefinition) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("topic definition")
-}
-
-func (m *TopicDefinition) appendTo(dst []byte) []byte {
+func (m *TopicDefinition) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Settings)))
 	for i := range m.Settings {
 		itemI := &m.Settings[i]
@@ -506,40 +389,26 @@ func (m *TopicDefinition) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *TopicDefinition) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *TopicDefinition) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = TopicDefinition{}
-	if n := r.Count(256, 10); n > cap(m.Settings) {
-		m.Settings = make([]protocol.Setting, n)
-	} else {
-		m.Settings = m.Settings[:n]
-	}
+	m.Settings = protocol.Resize(m.Settings, r.Count(256, 10))
 	for i := range m.Settings {
 		itemI := &m.Settings[i]
 		itemI.ID = protocol.SettingID(r.U16())
 		itemI.Value = r.U64()
 	}
-	if n := r.Count(MaxLabels, 2); n > cap(m.Remove) {
-		m.Remove = make([]string, n)
-	} else {
-		m.Remove = m.Remove[:n]
-	}
+	m.Remove = protocol.Resize(m.Remove, r.Count(MaxLabels, 2))
 	for i := range m.Remove {
 		m.Remove[i] = r.Str()
 	}
 	m.Set.decode(r)
+	return r.Done("topic definition")
 }
 
 // AppendTo appends the message to dst.
-func (m *TopicLabelReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *TopicLabelReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TOPIC_LABELS reply")
-}
-
-func (m *TopicLabelReply) appendTo(dst []byte) []byte {
+func (m *TopicLabelReply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Defaults)))
 	for i := range m.Defaults {
 		itemI := &m.Defaults[i]
@@ -550,17 +419,16 @@ func (m *TopicLabelReply) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *TopicLabelReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *TopicLabelReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = TopicLabelReply{}
-	if n := r.Count(256, 10); n > cap(m.Defaults) {
-		m.Defaults = make([]protocol.Setting, n)
-	} else {
-		m.Defaults = m.Defaults[:n]
-	}
+	m.Defaults = protocol.Resize(m.Defaults, r.Count(256, 10))
 	for i := range m.Defaults {
 		itemI := &m.Defaults[i]
 		itemI.ID = protocol.SettingID(r.U16())
 		itemI.Value = r.U64()
 	}
 	m.Labels.decode(r)
+	return r.Done("TOPIC_LABELS reply")
 }

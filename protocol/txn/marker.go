@@ -61,7 +61,7 @@ func ReadRanges(r *protocol.Fields) (list []Range, err error) {
 
 // Begin is the body of a TXN_BEGIN record, after which the partition accepts the producer's transactional runs.
 //
-//wire:message unlisted,label=TXN_BEGIN record
+//wire:message unlisted,nested,label=TXN_BEGIN record
 type Begin struct {
 	Producer
 	Deadline int64  // when the coordinator will abort it, ns since 1970; the partition only reports it
@@ -116,7 +116,7 @@ func (m *End) Frame() protocol.Frame {
 
 // Pending is the body of a TXN_PENDING record: a group's offset that takes effect when the transaction commits.
 //
-//wire:message unlisted,label=TXN_PENDING record
+//wire:message unlisted,nested,label=TXN_PENDING record
 type Pending struct {
 	Producer Producer
 	protocol.GroupOffset

@@ -63,7 +63,7 @@ func ValidID(id string) error {
 
 // Producer is the current holder of a transactional ID, with which the next transaction is sent.
 //
-//wire:message name=TxnProducer,label=transactional producer
+//wire:message name=TxnProducer,nested,label=transactional producer
 type Producer struct {
 	ID    uint64 `wire:"name=producerID"` // below 2^63, and replaced when the epochs are used up; 0 = none
 	Epoch uint16 // 0 to 32,766; sequences start at 0 in each

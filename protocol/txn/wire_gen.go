@@ -12,16 +12,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Status) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Status) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("status of a transactional ID")
-}
-
-func (m *Status) appendTo(dst []byte) []byte {
+func (m *Status) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.ID)
 	dst = protocol.AppendStr(dst, m.User)
 	dst = m.Producer.appendTo(dst)
@@ -31,6 +22,13 @@ func (m *Status) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Began))
 	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Changed))
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Status) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("status of a transactional ID")
 }
 
 func (m *Status) decode(r *protocol.Fields) {
@@ -46,99 +44,68 @@ func (m *Status) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *List) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *List) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_LIST")
-}
-
-func (m *List) appendTo(dst []byte) []byte {
+func (m *List) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
 	dst = protocol.AppendStr(dst, m.After)
 	dst = append(dst, bit.Of[uint8](m.OpenOnly))
 	return dst
 }
 
-func (m *List) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *List) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = List{}
 	m.Coordinator = r.U32()
 	m.After = r.Str()
 	m.OpenOnly = r.U8() != 0
+	return r.Done("TXN_LIST")
 }
 
 // AppendTo appends the message to dst.
-func (m *Listing) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Listing) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_LIST reply")
-}
-
-func (m *Listing) appendTo(dst []byte) []byte {
+func (m *Listing) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.More))
 	dst = binary.BigEndian.AppendUint32(dst, m.Coordinator)
 	dst = protocol.AppendStr(dst, m.After)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for i := range m.Items {
 		itemI := &m.Items[i]
-		dst = itemI.appendTo(dst)
+		dst = itemI.AppendTo(dst)
 	}
 	return dst
 }
 
-func (m *Listing) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Listing) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Listing{}
 	m.More = r.U8() != 0
 	m.Coordinator = r.U32()
 	m.After = r.Str()
-	if n := r.Count(MaxListed, 43); n > cap(m.Items) {
-		m.Items = make([]Status, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxListed, 43))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.decode(r)
 	}
+	return r.Done("TXN_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Describe) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Describe) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_DESCRIBE")
-}
-
-func (m *Describe) appendTo(dst []byte) []byte {
+func (m *Describe) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Skip)
 	return dst
 }
 
-func (m *Describe) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Describe) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Describe{}
 	m.Skip = r.U32()
+	return r.Done("TXN_DESCRIBE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Description) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Description) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_DESCRIBE reply")
-}
-
-func (m *Description) appendTo(dst []byte) []byte {
-	dst = m.Status.appendTo(dst)
+func (m *Description) AppendTo(dst []byte) []byte {
+	dst = m.Status.AppendTo(dst)
 	dst = binary.BigEndian.AppendUint32(dst, m.Next)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
@@ -149,33 +116,23 @@ func (m *Description) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Description) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Description) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Description{}
 	m.Status.decode(r)
 	m.Next = r.U32()
-	if n := r.Count(MaxItems, 6); n > cap(m.Partitions) {
-		m.Partitions = make([]Partition, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = protocol.Resize(m.Partitions, r.Count(MaxItems, 6))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.Topic = r.Str()
 		itemI.Number = r.U32()
 	}
+	return r.Done("TXN_DESCRIBE reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Force) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Force) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_FORCE")
-}
-
-func (m *Force) appendTo(dst []byte) []byte {
+func (m *Force) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
 	dst = protocol.AppendStr(dst, m.Partition.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition.Number)
@@ -184,26 +141,20 @@ func (m *Force) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Force) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Force) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Force{}
 	m.Serial = r.U64()
 	m.Partition.Topic = r.Str()
 	m.Partition.Number = r.U32()
 	m.Producer.decode(r)
 	m.Commit = r.U8() != 0
+	return r.Done("TXN_FORCE")
 }
 
 // AppendTo appends the message to dst.
-func (m *Call) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Call) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("request to a transaction coordinator")
-}
-
-func (m *Call) appendTo(dst []byte) []byte {
+func (m *Call) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
 	dst = protocol.AppendStr(dst, m.ID)
 	dst = protocol.AppendStr(dst, m.User)
@@ -212,66 +163,50 @@ func (m *Call) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Call) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Call) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Call{}
 	m.Opcode = protocol.Opcode(r.U16())
 	m.ID = r.Str()
 	m.User = r.Str()
 	m.Args = r.Take(int(r.U16()))
+	return r.Done("request to a transaction coordinator")
 }
 
 const minSizeTarget = 14 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *Inquiry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Inquiry) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("inquiry about a transaction")
-}
-
-func (m *Inquiry) appendTo(dst []byte) []byte {
+func (m *Inquiry) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = m.In.appendTo(dst)
 	return dst
 }
 
-func (m *Inquiry) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Inquiry) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Inquiry{}
 	m.Producer.decode(r)
 	m.In.decode(r)
+	return r.Done("inquiry about a transaction")
 }
 
 // AppendTo appends the message to dst.
-func (m *InquiryReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *InquiryReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("reply to an inquiry about a transaction")
-}
-
-func (m *InquiryReply) appendTo(dst []byte) []byte {
+func (m *InquiryReply) AppendTo(dst []byte) []byte {
 	dst = append(dst, bit.Of[uint8](m.WillEnd))
 	return dst
 }
 
-func (m *InquiryReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *InquiryReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = InquiryReply{}
 	m.WillEnd = r.U8() != 0
+	return r.Done("reply to an inquiry about a transaction")
 }
 
 const minSizeEnds = 16 // bytes, with empty strings and lists
-
-// Decode reads the message from src.
-func (m *Ends) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("ends of a DELIVER")
-}
 
 func (m *Ends) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Stable)
@@ -279,27 +214,28 @@ func (m *Ends) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Ends) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Ends) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Ends{}
 	m.Stable = r.U64()
 	m.Visible = r.U64()
+	return r.Done("ends of a DELIVER")
 }
 
 // AppendTo appends the message to dst.
-func (m *Begin) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Begin) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_BEGIN record")
-}
-
-func (m *Begin) appendTo(dst []byte) []byte {
+func (m *Begin) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(m.Deadline))
 	dst = protocol.AppendStr(dst, m.Owner)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Begin) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("TXN_BEGIN record")
 }
 
 func (m *Begin) decode(r *protocol.Fields) {
@@ -310,22 +246,20 @@ func (m *Begin) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Pending) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Pending) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_PENDING record")
-}
-
-func (m *Pending) appendTo(dst []byte) []byte {
+func (m *Pending) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = protocol.AppendStr(dst, m.GroupOffset.Group)
 	dst = binary.BigEndian.AppendUint64(dst, m.GroupOffset.Offset)
 	dst = binary.BigEndian.AppendUint32(dst, m.GroupOffset.Epoch)
 	dst = protocol.AppendStr(dst, m.Metadata)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Pending) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("TXN_PENDING record")
 }
 
 func (m *Pending) decode(r *protocol.Fields) {
@@ -338,40 +272,25 @@ func (m *Pending) decode(r *protocol.Fields) {
 }
 
 // AppendTo appends the message to dst.
-func (m *Init) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Init) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_INIT")
-}
-
-func (m *Init) appendTo(dst []byte) []byte {
+func (m *Init) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Timeout.Milliseconds()))
 	dst = binary.BigEndian.AppendUint64(dst, m.Instance)
 	dst = m.Producer.appendTo(dst)
 	return dst
 }
 
-func (m *Init) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Init) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Init{}
 	m.Timeout = time.Duration(r.U32()) * time.Millisecond
 	m.Instance = r.U64()
 	m.Producer.decode(r)
+	return r.Done("TXN_INIT")
 }
 
 // AppendTo appends the message to dst.
-func (m *Add) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Add) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_ADD")
-}
-
-func (m *Add) appendTo(dst []byte) []byte {
+func (m *Add) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = append(dst, bit.Of[uint8](m.Verify))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Partitions)))
@@ -383,53 +302,37 @@ func (m *Add) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Add) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Add) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Add{}
 	m.Producer.decode(r)
 	m.Verify = r.U8() != 0
-	if n := r.Count(MaxItems, 6); n > cap(m.Partitions) {
-		m.Partitions = make([]Partition, n)
-	} else {
-		m.Partitions = m.Partitions[:n]
-	}
+	m.Partitions = protocol.Resize(m.Partitions, r.Count(MaxItems, 6))
 	for i := range m.Partitions {
 		itemI := &m.Partitions[i]
 		itemI.Topic = r.Str()
 		itemI.Number = r.U32()
 	}
+	return r.Done("TXN_ADD")
 }
 
 // AppendTo appends the message to dst.
-func (m *Added) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Added) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_ADD reply")
-}
-
-func (m *Added) appendTo(dst []byte) []byte {
+func (m *Added) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
 	return dst
 }
 
-func (m *Added) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Added) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Added{}
 	m.Serial = r.U64()
+	return r.Done("TXN_ADD reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Offsets) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Offsets) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_OFFSETS")
-}
-
-func (m *Offsets) appendTo(dst []byte) []byte {
+func (m *Offsets) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = protocol.AppendStr(dst, m.Group)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
@@ -444,15 +347,13 @@ func (m *Offsets) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Offsets) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Offsets) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Offsets{}
 	m.Producer.decode(r)
 	m.Group = r.Str()
-	if n := r.Count(MaxItems, 20); n > cap(m.Items) {
-		m.Items = make([]Offset, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(MaxItems, 20))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Partition.Topic = r.Str()
@@ -461,19 +362,11 @@ func (m *Offsets) decode(r *protocol.Fields) {
 		itemI.OwnerEpoch = r.U32()
 		itemI.Metadata = r.Str()
 	}
+	return r.Done("TXN_OFFSETS")
 }
 
 // AppendTo appends the message to dst.
-func (m *EndRequest) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *EndRequest) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_END")
-}
-
-func (m *EndRequest) appendTo(dst []byte) []byte {
+func (m *EndRequest) AppendTo(dst []byte) []byte {
 	dst = m.Producer.appendTo(dst)
 	dst = append(dst, bit.Of[uint8](m.Commit))
 	dst = append(dst, bit.Of[uint8](m.RaiseEpoch))
@@ -481,25 +374,19 @@ func (m *EndRequest) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *EndRequest) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *EndRequest) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = EndRequest{}
 	m.Producer.decode(r)
 	m.Commit = r.U8() != 0
 	m.RaiseEpoch = r.U8() != 0
 	m.Serial = r.U64()
+	return r.Done("TXN_END")
 }
 
 // AppendTo appends the message to dst.
-func (m *ListProducers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *ListProducers) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("PRODUCER_LIST")
-}
-
-func (m *ListProducers) appendTo(dst []byte) []byte {
+func (m *ListProducers) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.From)
 	dst = append(dst, bit.Of[uint8](m.OpenOnly))
@@ -508,28 +395,22 @@ func (m *ListProducers) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *ListProducers) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *ListProducers) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = ListProducers{}
 	m.Partition = r.U32()
 	m.From = r.U64()
 	m.OpenOnly = r.U8() != 0
 	m.CountFrom = r.U64()
 	m.CountTo = r.U64()
+	return r.Done("PRODUCER_LIST")
 }
 
 const minSizeProducerState = 40 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *Producers) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Producers) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("PRODUCER_LIST reply")
-}
-
-func (m *Producers) appendTo(dst []byte) []byte {
+func (m *Producers) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
 	dst = binary.BigEndian.AppendUint64(dst, m.Aborted)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
@@ -545,15 +426,13 @@ func (m *Producers) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Producers) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Producers) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Producers{}
 	m.Next = r.U64()
 	m.Aborted = r.U64()
-	if n := r.Count(maxProducers, 40); n > cap(m.Items) {
-		m.Items = make([]ProducerState, n)
-	} else {
-		m.Items = m.Items[:n]
-	}
+	m.Items = protocol.Resize(m.Items, r.Count(maxProducers, 40))
 	for i := range m.Items {
 		itemI := &m.Items[i]
 		itemI.Producer.decode(r)
@@ -563,19 +442,11 @@ func (m *Producers) decode(r *protocol.Fields) {
 		itemI.First = r.U64()
 		itemI.ID = r.Str()
 	}
+	return r.Done("PRODUCER_LIST reply")
 }
 
 // AppendTo appends the message to dst.
-func (m *Part) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Part) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TRANSACT")
-}
-
-func (m *Part) appendTo(dst []byte) []byte {
+func (m *Part) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Total)
 	dst = binary.BigEndian.AppendUint32(dst, m.Position)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(m.Data)))
@@ -583,11 +454,14 @@ func (m *Part) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *Part) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Part) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Part{}
 	m.Total = r.U32()
 	m.Position = r.U32()
 	m.Data = bytes.Clone(r.Take(int(r.U16())))
+	return r.Done("TRANSACT")
 }
 
 func (m *Target) appendTo(dst []byte) []byte {
@@ -604,17 +478,17 @@ func (m *Target) decode(r *protocol.Fields) {
 	m.Partition = r.U32()
 }
 
-// Decode reads the message from src.
-func (m *Producer) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("transactional producer")
-}
-
 func (m *Producer) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.ID)
 	dst = binary.BigEndian.AppendUint16(dst, m.Epoch)
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Producer) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("transactional producer")
 }
 
 func (m *Producer) decode(r *protocol.Fields) {

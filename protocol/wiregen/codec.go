@@ -15,29 +15,74 @@ type codec struct {
 }
 
 // writeCodec generates the encoding and decoding methods of the wire type d, except those that the type already has by
-// hand. Every type gets the unexported appendTo and decode. A whole message, unlike a part of one, also gets the
-// exported AppendTo and Decode.
+// hand. A whole message gets the exported AppendTo and Decode, and a part of one gets appendTo and decode. A message
+// has those too if its exported methods cannot stand in for them.
 func writeCodec(out *output, d *typeDecl) {
 	c := &codec{output: out, decl: d}
 	c.writeSizes(d.shape)
+	c.writeEncoders()
+	c.writeDecoders()
+}
+
+// encoder returns the name of the method that appends the type's fields.
+func (d *typeDecl) encoder() string {
+	if d.directive == "message" && !d.has("AppendTo") && !d.has("appendTo") {
+		return "AppendTo"
+	}
+	return "appendTo"
+}
+
+// writeEncoders generates AppendTo, appendTo, both or neither.
+func (c *codec) writeEncoders() {
+	d := c.decl
+	c.line("")
 	if d.directive == "message" && !d.has("AppendTo") {
-		c.line("\n// AppendTo appends the message to dst.")
-		c.line("func (m *%s) AppendTo(dst []byte) []byte { return m.appendTo(dst) }", d.name)
-	}
-	if d.directive == "message" && !d.has("Decode") {
-		c.writeExportedDecoder()
-	}
-	receiver := "m"
-	if d.shape.kind == kindList {
-		receiver = "(*m)"
+		c.line("// AppendTo appends the message to dst.")
+		if d.has("appendTo") {
+			c.line("func (m *%s) AppendTo(dst []byte) []byte { return m.appendTo(dst) }", d.name)
+		}
 	}
 	if !d.has("appendTo") {
-		c.line("\nfunc (m *%s) appendTo(dst []byte) []byte {", d.name)
-		c.appendInline(receiver, d.shape)
+		c.line("func (m *%s) %s(dst []byte) []byte {", d.name, d.encoder())
+		c.appendInline(c.receiver(), d.shape)
 		c.line("return dst\n}")
 	}
-	if !d.has("decode") {
-		c.writeDecoder(receiver)
+}
+
+// writeDecoders generates Decode, decode, both or neither.
+func (c *codec) writeDecoders() {
+	d := c.decl
+	generatesExported := d.directive == "message" && !d.has("Decode")
+	if generatesExported {
+		c.writeExportedDecoder()
+	}
+	if !d.has("decode") && (d.nested || !generatesExported) {
+		c.writeDecoder()
+	}
+}
+
+// receiver returns the Go expression for the value that a method encodes or decodes.
+func (c *codec) receiver() string {
+	if c.decl.shape.kind == kindList {
+		return "(*m)"
+	}
+	return "m"
+}
+
+// markNested sets typeDecl.nested for the types that a value of shape s contains, and whose decode it therefore calls.
+func markNested(s *shape, dir string) {
+	var parts []*shape
+	if s.item != nil {
+		parts = append(parts, s.item)
+	}
+	for _, f := range s.fields {
+		parts = append(parts, f.shape)
+	}
+	for _, part := range parts {
+		if part.hasMethodsIn(dir) {
+			part.declared.nested = true
+		}
+		markNested(part, dir)
 	}
 }
 
@@ -61,9 +106,9 @@ func (c *codec) writeSizes(s *shape) {
 	}
 }
 
-// writeExportedDecoder generates a message's Decode method. It runs the unexported decode over the bytes, and then
-// reports a message that was too short or too long, under the type's label. Package protocol reads with its own cursor,
-// and other packages with the exported protocol.Fields.
+// writeExportedDecoder generates a message's Decode method. It reads the fields, and then reports a message that was
+// too short or too long, under the type's label. Package protocol reads with its own cursor, and other packages with
+// the exported protocol.Fields.
 func (c *codec) writeExportedDecoder() {
 	if c.decl.options.has("reuse") {
 		c.line("\n// Decode reads the message from src into m and reuses its memory.")
@@ -72,22 +117,32 @@ func (c *codec) writeExportedDecoder() {
 	}
 	c.line("func (m *%s) Decode(src []byte) error {", c.decl.name)
 	if c.dir == protocolDir {
-		c.line("r := cursor{b: src}")
+		c.line("r := &cursor{b: src}")
 	} else {
-		c.line("r := %s(src)", c.qualify(protocolDir, "FieldsOf"))
+		c.line("r := new(%s(src))", c.qualify(protocolDir, "FieldsOf"))
 	}
-	c.line("m.decode(&r)")
+	if c.decl.nested || c.decl.has("decode") {
+		c.line("m.decode(r)")
+	} else {
+		c.readReceiver()
+	}
 	c.line("return %s(%q)\n}", c.reader("Done"), cmp.Or(c.decl.options["label"], c.decl.layoutName()))
 }
 
-// writeDecoder emits the type's decode method. The method resets the value first, unless the type has the option reuse,
-// and ends with afterDecode if the type has one.
-func (c *codec) writeDecoder(receiver string) {
+// writeDecoder emits the type's decode method.
+func (c *codec) writeDecoder() {
 	reader := "cursor"
 	if c.dir != protocolDir {
 		reader = c.qualify(protocolDir, "Fields")
 	}
 	c.line("\nfunc (m *%s) decode(r *%s) {", c.decl.name, reader)
+	c.readReceiver()
+	c.line("}")
+}
+
+// readReceiver emits the statements that read m from r. They reset the value first, unless the type has the option
+// reuse, and end with afterDecode if the type has one.
+func (c *codec) readReceiver() {
 	switch {
 	case c.decl.options.has("reuse"):
 	case c.decl.shape.kind == kindList:
@@ -95,11 +150,10 @@ func (c *codec) writeDecoder(receiver string) {
 	default:
 		c.line("*m = %s{}", c.decl.name)
 	}
-	c.readInline(receiver, c.decl.shape, nil)
+	c.readInline(c.receiver(), c.decl.shape, nil)
 	if c.decl.has("afterDecode") {
 		c.line("m.afterDecode(r)")
 	}
-	c.line("}")
 }
 
 // reader returns the Go expression for a method of the generated decoder's reader r, such as r.U32. In package protocol
@@ -111,11 +165,11 @@ func (c *codec) reader(method string) string {
 	return "r." + method
 }
 
-// hasMethods reports whether the generated code can encode a value of shape s by calling its appendTo and decode. Those
-// methods are unexported, so the type must have a wire directive itself and be in this package. Otherwise the code for
-// its fields is written inline.
-func (c *codec) hasMethods(s *shape) bool {
-	return s.declared != nil && s.declared == s.named && s.declared.pkg.dir == c.dir
+// hasMethodsIn reports whether the generated code of the package in dir can encode and decode a value of shape s by
+// calling its methods. Those may be unexported, so the type must have a wire directive itself and be in that package.
+// Otherwise the code for its fields is written inline.
+func (s *shape) hasMethodsIn(dir string) bool {
+	return s.declared != nil && s.declared == s.named && s.declared.pkg.dir == dir
 }
 
 // forEach generates a loop over the items of the list or array value, and calls body with the expression for one item
@@ -137,8 +191,8 @@ func (c *codec) forEach(value string, s *shape, body func(item string)) {
 
 // appendValue writes the statements that append the expression value to dst.
 func (c *codec) appendValue(value string, s *shape) {
-	if c.hasMethods(s) {
-		c.line("dst = %s.appendTo(dst)", value)
+	if s.hasMethodsIn(c.dir) {
+		c.line("dst = %s.%s(dst)", value, s.declared.encoder())
 		return
 	}
 	c.appendInline(value, s)
@@ -189,7 +243,7 @@ func (c *codec) bit(value string) string {
 
 // readValue writes the statements that read from r into the expression target.
 func (c *codec) readValue(target string, s *shape, opts options) {
-	if c.hasMethods(s) {
+	if s.hasMethodsIn(c.dir) {
 		c.line("%s.decode(r)", target)
 		return
 	}
@@ -240,8 +294,7 @@ func (c *codec) readInline(target string, s *shape, opts options) {
 func (c *codec) readNumber(size int) string { return c.reader(fmt.Sprintf("U%d()", 8*size)) }
 
 // readCount generates the code that reads a list's count and sizes the slice target for it. The count is checked
-// against the list's limit and the remaining bytes first. The slice is reused if it is large enough, and otherwise
-// allocated with exactly that length, because the peer chooses the count. A nil slice stays nil for an empty list.
+// against the list's limit and the remaining bytes first.
 func (c *codec) readCount(target string, s *shape) {
 	limit := s.limit
 	if name, qualified := strings.CutPrefix(limit, "protocol."); qualified {
@@ -249,9 +302,7 @@ func (c *codec) readCount(target string, s *shape) {
 	} else if token.IsIdentifier(limit) {
 		limit = c.qualify(s.limitIn.pkg.dir, limit)
 	}
-	c.line("if n := %s(%s, %d); n > cap(%s) {", c.reader("Count"), limit, s.item.minSize, target)
-	c.line("%s = make([]%s, n)", target, c.typeName(s.item))
-	c.line("} else {\n%s = %[1]s[:n]\n}", target)
+	c.line("%s = %s(%[1]s, %[3]s(%s, %d))", target, c.qualify(protocolDir, "Resize"), c.reader("Count"), limit, s.item.minSize)
 }
 
 func (c *codec) typeName(s *shape) string {

@@ -19,18 +19,19 @@
 //
 // # Directives
 //
-// Both directives generate the methods appendTo and decode. //wire:message also generates AppendTo, Decode and a fuzz
-// target, and //wire:part does not. Their options are separated by commas:
+// //wire:message generates the methods AppendTo and Decode and a fuzz target, and //wire:part generates appendTo and
+// decode. Their options are separated by commas:
 //
 //	name=N    its name in annotate.Messages; by default that of the type
 //	unlisted  it is not in annotate.Messages
 //	label=L   its name in the errors of Decode; by default the same name
 //	reuse     decoding keeps the memory of lists and of unchanged strings
+//	nested    a message also gets decode, for hand-written code that reads it as a part of a larger structure
 //	as=T      it has the layout of T, and hand-written methods appendTo and decode convert it
 //	max=C     for a slice type, as for a field
 //
-// A hand-written method takes the place of the generated one with its name. If the type has a method afterDecode, decode
-// calls it last, with the same argument.
+// A hand-written method takes the place of the generated one with its name. A hand-written AppendTo or Decode can call
+// the generated appendTo or decode. If the type has a method afterDecode, decoding calls it last, with the reader.
 //
 // # Field tags
 //
@@ -127,6 +128,10 @@ func generate(declared []*typeDecl) (map[string][]byte, error) {
 		return nil, err
 	}
 	outputs := map[string]*output{layoutFile: layouts, fuzzFile: fuzzTargets(declared)}
+	for _, d := range declared {
+		d.nested = d.nested || d.options.has("nested")
+		markNested(d.shape, d.pkg.dir)
+	}
 	for _, d := range declared {
 		name := d.pkg.dir + "/" + codecFile
 		if outputs[name] == nil {

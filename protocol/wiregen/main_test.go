@@ -77,8 +77,7 @@ func TestOneDeclarationGivesCodecLayoutAndFuzzTarget(t *testing.T) {
 			"r.Count(protocol.MaxCodes, 2)",
 			"itemI.Status = protocol.Code(r.U16())",
 			"itemI.Late = flags&2 != 0",
-			"m.afterDecode(r)\n}",
-			`return r.Done("TASK reply")`,
+			"m.afterDecode(r)\n\treturn r.Done(\"TASK reply\")",
 		},
 		layoutFile: {`
 	{"TaskReport", "the state of some tasks", []MessageField{
@@ -101,6 +100,29 @@ func TestOneDeclarationGivesCodecLayoutAndFuzzTarget(t *testing.T) {
 		}
 	}
 	require.NotContains(t, string(files[sampleDir+"/"+codecFile]), "AppendTo", "the hand-written method takes its place")
+}
+
+func TestOnlyANestedMessageGetsAnUnexportedDecoder(t *testing.T) {
+	files, err := changes(treeWith(`
+//wire:message unlisted
+type Outer struct{ Items []Item 'wire:"max=2"' }
+
+type Item struct{ Inner Inner }
+
+//wire:message unlisted
+type Inner struct{ N uint8 }
+
+//wire:message unlisted,nested
+type ByHand struct{ N uint8 }
+`))
+	require.NoError(t, err)
+	text := string(files[sampleDir+"/"+codecFile])
+	require.Contains(t, text, "dst = itemI.Inner.AppendTo(dst)")
+	require.Contains(t, text, "itemI.Inner.decode(r)")
+	require.Contains(t, text, "func (m *Inner) decode(")
+	require.Contains(t, text, "func (m *ByHand) decode(")
+	require.NotContains(t, text, "func (m *Outer) decode(")
+	require.NotContains(t, text, "appendTo")
 }
 
 func TestRunRepairsAndRemovesGeneratedFiles(t *testing.T) {

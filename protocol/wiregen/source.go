@@ -41,6 +41,7 @@ type typeDecl struct {
 	directive string // message, part, or empty
 	options   options
 	shape     *shape // set by scan if it has a directive
+	nested    bool   // it is also decoded as a part of another structure; set by generate
 }
 
 // has reports whether the type has a hand-written method.
@@ -61,7 +62,7 @@ func (o options) has(key string) bool {
 
 // The valid options. Those that end in = need a value.
 var (
-	directiveOptions = []string{"name=", "unlisted", "label=", "reuse", "as=", "max="}
+	directiveOptions = []string{"name=", "unlisted", "label=", "reuse", "nested", "as=", "max="}
 	fieldOptions     = []string{"-", "name=", "means=", "max=", "item=", "rename=", "omit=", "inline", "prefix=", "flag", "alias"}
 )
 

@@ -7,21 +7,15 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *jsonReply) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *jsonReply) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("JSON reply")
-}
-
-func (m *jsonReply) appendTo(dst []byte) []byte {
+func (m *jsonReply) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.JSON)
 	return dst
 }
 
-func (m *jsonReply) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *jsonReply) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = jsonReply{}
 	m.JSON = r.Str()
+	return r.Done("JSON reply")
 }

@@ -9,23 +9,17 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *Open) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Open) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("forwarded OPEN")
-}
-
-func (m *Open) appendTo(dst []byte) []byte {
+func (m *Open) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	return dst
 }
 
-func (m *Open) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *Open) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = Open{}
 	m.Topic = r.U64()
 	m.Partition = r.U32()
+	return r.Done("forwarded OPEN")
 }

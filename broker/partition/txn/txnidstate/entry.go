@@ -24,7 +24,7 @@ const (
 // Entry is the state of a transactional ID, without the partitions of its open transaction. It is the input of the
 // coordinator's TXN records.
 //
-//wire:message unlisted,label=state of a transactional ID
+//wire:message unlisted,nested,label=state of a transactional ID
 type Entry struct {
 	txn.Status
 	Instance uint64 // of the TXN_INIT of the current process

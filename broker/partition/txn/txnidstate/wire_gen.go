@@ -13,16 +13,7 @@ import (
 const minSizeEntry = 62 // bytes, with empty strings and lists
 
 // AppendTo appends the message to dst.
-func (m *Entry) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *Entry) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("state of a transactional ID")
-}
-
-func (m *Entry) appendTo(dst []byte) []byte {
+func (m *Entry) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(dst, m.Status.ID)
 	dst = protocol.AppendStr(dst, m.Status.User)
 	dst = binary.BigEndian.AppendUint64(dst, m.Status.Producer.ID)
@@ -37,6 +28,13 @@ func (m *Entry) appendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, m.Previous.Epoch)
 	dst = append(dst, uint8(m.Cause))
 	return dst
+}
+
+// Decode reads the message from src.
+func (m *Entry) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
+	m.decode(r)
+	return r.Done("state of a transactional ID")
 }
 
 func (m *Entry) decode(r *protocol.Fields) {

@@ -9,16 +9,7 @@ import (
 )
 
 // AppendTo appends the message to dst.
-func (m *relayRecord) AppendTo(dst []byte) []byte { return m.appendTo(dst) }
-
-// Decode reads the message from src.
-func (m *relayRecord) Decode(src []byte) error {
-	r := protocol.FieldsOf(src)
-	m.decode(&r)
-	return r.Done("TXN_RELAY record")
-}
-
-func (m *relayRecord) appendTo(dst []byte) []byte {
+func (m *relayRecord) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Source.Topic)
 	dst = binary.BigEndian.AppendUint32(dst, m.Source.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.Serial)
@@ -27,11 +18,14 @@ func (m *relayRecord) appendTo(dst []byte) []byte {
 	return dst
 }
 
-func (m *relayRecord) decode(r *protocol.Fields) {
+// Decode reads the message from src.
+func (m *relayRecord) Decode(src []byte) error {
+	r := new(protocol.FieldsOf(src))
 	*m = relayRecord{}
 	m.Source.Topic = r.U64()
 	m.Source.Partition = r.U32()
 	m.Serial = r.U64()
 	m.Stored = r.U32()
 	m.Following = r.U32()
+	return r.Done("TXN_RELAY record")
 }
