@@ -129,15 +129,6 @@ func (a *Accounting) Observe(partition int, payload []byte) {
 // Delivered returns how many payloads were observed.
 func (a *Accounting) Delivered() uint64 { return a.delivered }
 
-// AckedCount returns how many messages were noted as acked.
-func (a *Accounting) AckedCount() uint64 {
-	var n uint64
-	for i := range a.acked {
-		n += a.acked[i].count()
-	}
-	return n
-}
-
 // Merge adds the records of from to a. A message delivered to both is a duplicate. Order is checked only within each
 // accounting, so not across the move of a partition to another consumer.
 //

@@ -343,3 +343,12 @@ func BenchmarkAccountingObserve100(b *testing.B) {
 		i = (i + 1) % n
 	}
 }
+
+// AckedCount returns how many messages were noted as acked.
+func (a *Accounting) AckedCount() uint64 {
+	var n uint64
+	for i := range a.acked {
+		n += a.acked[i].count()
+	}
+	return n
+}

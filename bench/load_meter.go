@@ -44,7 +44,6 @@ type meter struct {
 
 // reading is a sample of all counters.
 type reading struct {
-	at     time.Time
 	broker gauge.Usage
 	self   time.Duration // CPU of this process
 	stats  map[string]uint64
@@ -108,7 +107,7 @@ func (m *meter) readProcesses(r *reading) (err error) {
 		}
 	}
 	self, err := gauge.SelfUsage()
-	r.self, r.at = self.CPU, time.Now()
+	r.self = self.CPU
 	return err
 }
 

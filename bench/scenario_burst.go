@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -26,9 +27,7 @@ type liveTraffic struct {
 //
 // Errors: as Delay; those of the live traffic.
 func (b *Bench) Burst(ctx context.Context, d DelayShape) (run *Run, err error) {
-	if d.LiveRate == 0 {
-		d.LiveRate = DefaultLatencyRate
-	}
+	d.LiveRate = cmp.Or(d.LiveRate, DefaultLatencyRate)
 	d.Spread = 0
 	return b.delayed(ctx, ScenarioBurst, d, (*delayRun).besideTraffic)
 }

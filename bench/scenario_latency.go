@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -30,9 +31,7 @@ const (
 //
 // Errors: as Produce.
 func (b *Bench) Latency(ctx context.Context, shape Shape) (_ *Run, err error) {
-	if shape.Rate == 0 {
-		shape.Rate = DefaultLatencyRate
-	}
+	shape.Rate = cmp.Or(shape.Rate, DefaultLatencyRate)
 	shape.Clients, shape.Batch, shape.Partitions = 1, 1, 1
 	payloads, err := NewPayloads(shape.Seed, max(shape.Size, MinPayload))
 	if err != nil {
@@ -66,9 +65,8 @@ type pulse struct {
 	began time.Time // set before started is closed
 
 	// owned by the consumer
-	timed    func(due, took int64) // ns since the run began, ns
-	account  *Accounting
-	received uint64
+	timed   func(due, took int64) // ns since the run began, ns
+	account *Accounting
 
 	// owned by the producer's callbacks
 	ack   gauge.Histogram
@@ -250,7 +248,6 @@ func (p *pulse) receive(ctx context.Context, add func(uint64)) error {
 			<-p.started
 		default:
 			p.timed(p.due(seq), int64(now)-p.due(seq))
-			p.received++
 		}
 	}}
 	if p.enough != nil {

@@ -30,12 +30,8 @@ func (l *Live) complete() {
 	if l.AutoCreate == nil {
 		l.AutoCreate = func(string) bool { return true }
 	}
-	if l.Topics == 0 {
-		l.Topics = 10_000
-	}
-	if l.Partitions == 0 {
-		l.Partitions = 100_000
-	}
+	l.Topics = cmp.Or(l.Topics, 10_000)
+	l.Partitions = cmp.Or(l.Partitions, 100_000)
 	if l.CompactRate == 0 {
 		l.CompactRate = 64 << 20
 	}

@@ -287,14 +287,3 @@ type PeekItem struct {
 	Lease    uint64       // leased: the lease id
 	Holder   string       // leased: the consumer
 }
-
-// AddIfFits adds an item, with its holder truncated to MaxHolder bytes, and reports whether it fit. MaxPeekItems
-// always fit. An item that does not fit starts the next page.
-func (m *PeekReply) AddIfFits(item PeekItem) bool {
-	if len(m.Items) == MaxPeekItems {
-		return false
-	}
-	item.Holder = clipTo(item.Holder, MaxHolder)
-	m.Items = append(m.Items, item)
-	return true
-}

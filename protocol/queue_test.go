@@ -2,6 +2,7 @@ package protocol_test
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,11 +23,7 @@ func text(n int) string { return strings.Repeat("x", n) }
 
 func TestPagesAreCutBeforeTheyExceedAFrame(t *testing.T) {
 	t.Run("peek", func(t *testing.T) {
-		var m PeekReply
-		for m.AddIfFits(PeekItem{Holder: text(MaxHolder + 1)}) {
-			require.Len(t, m.Items[len(m.Items)-1].Holder, MaxHolder)
-		}
-		require.Len(t, m.Items, MaxPeekItems, "a page of the longest holders is a whole page")
+		m := PeekReply{Items: slices.Repeat([]PeekItem{{Holder: text(MaxHolder)}}, MaxPeekItems)}
 		require.Len(t, m.AppendTo(nil), 45_812, "as MaxPeekItems says")
 		fitsFrame(t, "peek", &m)
 	})
@@ -80,7 +77,6 @@ func longestSubscription(partitions int) SubscriptionInfo {
 // empty one for ever.
 func TestAnEmptyPageHasRoomForAnything(t *testing.T) {
 	huge := text(70_000)
-	require.True(t, new(PeekReply).AddIfFits(PeekItem{Holder: huge}))
 	require.True(t, new(TraceReply).AddIfFits(TraceEvent{Subscription: huge, Actor: huge, Reason: huge}))
 	require.True(t, new(ScheduleListReply).AddIfFits(ScheduleItem{Key: huge}))
 	require.True(t, new(SettleRecord).AddIfFits(Settled{Reason: huge}))

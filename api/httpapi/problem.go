@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strconv"
-	"time"
 
 	"github.com/millrace-mq/millrace/api/httplimit"
 	"github.com/millrace-mq/millrace/api/native"
@@ -34,8 +32,6 @@ type problem struct {
 	Path      string   `json:"path,omitzero" doc:"SCHEMA_VIOLATION: the offending part of the value, such as $.items[2].price."`
 	Rule      string   `json:"rule,omitzero" doc:"SCHEMA_VIOLATION: the schema's keyword."`
 	Results   []result `json:"results,omitzero" doc:"One for each message or receipt, if all of them failed."`
-
-	retryAfter time.Duration
 }
 
 // Error returns the code and the detail.
@@ -139,7 +135,7 @@ func (x *exchange) fail(err error) {
 	case http.StatusUnauthorized:
 		h.Set("WWW-Authenticate", `Bearer realm="millrace"`) // a Basic challenge would open the browser's login dialog
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
-		h.Set("Retry-After", strconv.Itoa(max(1, int((p.retryAfter+time.Second-1)/time.Second))))
+		h.Set("Retry-After", "1") // seconds
 	case http.StatusInternalServerError:
 		x.options.Log.Error("HTTP request failed", "route", x.r.Pattern, "error", err)
 	}

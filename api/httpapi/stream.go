@@ -85,7 +85,7 @@ func appendProblem(dst []byte, p *problem) []byte {
 	last := *p
 	last.Retriable = p.isTemporary()
 	text, _ := json.Marshal(last) // it has only strings and numbers
-	return fmt.Appendf(dst, "retry: %d\nevent: %s\ndata: %s\n\n", max(reconnectDelay, p.retryAfter).Milliseconds(), eventProblem, text)
+	return fmt.Appendf(dst, "retry: %d\nevent: %s\ndata: %s\n\n", reconnectDelay.Milliseconds(), eventProblem, text)
 }
 
 // stream answers with server-sent events until the client leaves, the API stops or an error occurs. It alternates

@@ -1,6 +1,7 @@
 package gauge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -125,9 +126,7 @@ func Ceiling(ctx context.Context, dir string, budget time.Duration) (measures []
 	if budget < 0 {
 		return nil, fmt.Errorf("%w: budget %v, want 0 or more", ErrOutOfRange, budget)
 	}
-	if budget == 0 {
-		budget = DefaultCeilingBudget
-	}
+	budget = cmp.Or(budget, DefaultCeilingBudget)
 	own, err := os.MkdirTemp(dir, "millrace-ceiling-")
 	if err != nil {
 		return nil, err

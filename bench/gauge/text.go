@@ -1,6 +1,10 @@
 package gauge
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/display"
+)
 
 // Text writes the percentiles.
 func (l Latency) Text() string {
@@ -16,9 +20,9 @@ func MicrosText(us float64) string {
 	case us < 999.5:
 		return fmt.Sprintf("%.0f µs", us)
 	case us < 999.5e3:
-		return fmt.Sprintf("%.*f ms", decimals(us/1e3), us/1e3)
+		return fmt.Sprintf("%.*f ms", display.Decimals(us/1e3), us/1e3)
 	}
-	return fmt.Sprintf("%.*f s", decimals(us/1e6), us/1e6)
+	return fmt.Sprintf("%.*f s", display.Decimals(us/1e6), us/1e6)
 }
 
 // Text writes a figure of m, one of Min, Median and Max, with its unit.
@@ -44,15 +48,5 @@ func scaled(n, step float64, units ...string) string {
 	if i == 0 {
 		return fmt.Sprintf("%.0f%s", n, units[0])
 	}
-	return fmt.Sprintf("%.*f%s", decimals(n), n, units[i])
-}
-
-func decimals(n float64) int {
-	switch {
-	case n >= 99.95:
-		return 0
-	case n >= 9.995:
-		return 1
-	}
-	return 2
+	return fmt.Sprintf("%.*f%s", display.Decimals(n), n, units[i])
 }

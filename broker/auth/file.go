@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -68,7 +69,7 @@ func (b keysBody) parseSHA512() (scram.Keys, error) {
 	stored, badStored := hex.DecodeString(b.StoredKey)
 	server, badServer := hex.DecodeString(b.ServerKey)
 	keys := scram.Keys{Mechanism: scram.Mechanism512, Iterations: b.Iterations, Salt: string(salt), StoredKey: string(stored), ServerKey: string(server)}
-	return keys, firstError(badSalt, badStored, badServer, keys.Check())
+	return keys, cmp.Or(badSalt, badStored, badServer, keys.Check())
 }
 
 type tokenBody struct {
@@ -188,7 +189,7 @@ func (r *userBody) addTo(t *Table) (*User, error) {
 		if u.Verifier.Salt, err = hex.DecodeString(r.Salt); err != nil {
 			return nil, err
 		}
-		if err := firstError(u.Verifier.Check(), unhex(u.Verifier.StoredKey[:], r.StoredKey), unhex(u.Verifier.ServerKey[:], r.ServerKey)); err != nil {
+		if err := cmp.Or(u.Verifier.Check(), unhex(u.Verifier.StoredKey[:], r.StoredKey), unhex(u.Verifier.ServerKey[:], r.ServerKey)); err != nil {
 			return nil, err
 		}
 	}
@@ -197,7 +198,7 @@ func (r *userBody) addTo(t *Table) (*User, error) {
 	}
 	for _, k := range r.Tokens {
 		token := Token{ID: k.ID, Created: k.Created, Expires: k.Expires}
-		if err := firstError((&access.TokenPut{ID: k.ID}).Check(), unhex(token.Hash[:], k.Hash)); err != nil {
+		if err := cmp.Or((&access.TokenPut{ID: k.ID}).Check(), unhex(token.Hash[:], k.Hash)); err != nil {
 			return nil, err
 		}
 		if t.tokens.get(k.ID) != nil || slices.ContainsFunc(u.Tokens, func(own Token) bool { return own.ID == k.ID }) {

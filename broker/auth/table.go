@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"fmt"
@@ -179,7 +180,7 @@ func (t *Table) count(u *User, delta int) {
 //
 // Errors: BadName, Exists, UnknownUser, Unsupported, BadRequest; Quota when there are too many users.
 func (t *Table) PutUser(name string, m *access.UserPut, now int64) (*Table, *User, error) {
-	if err := firstError(access.ValidUser(name), m.Check()); err != nil {
+	if err := cmp.Or(access.ValidUser(name), m.Check()); err != nil {
 		return nil, nil, err
 	}
 	old := t.users.get(name)
@@ -344,16 +345,6 @@ func (t *Table) ForgetTopic(topic string) *Table {
 
 func unknownUser(name string) error {
 	return &protocol.Error{Code: protocol.UnknownUser, Detail: "user " + name}
-}
-
-// firstError returns the first error that is not nil.
-func firstError(list ...error) error {
-	for _, err := range list {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // internal reports whether a topic is covered only by rules that name its leading underscore.

@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -96,9 +97,7 @@ func Start(l net.Listener, o Options) *Server {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxSeries == 0 {
-		o.MaxSeries = 20_000
-	}
+	o.MaxSeries = cmp.Or(o.MaxSeries, 20_000)
 	s := &Server{options: o, log: o.Log, addr: l.Addr().String(), began: time.Now(), scrapes: make(chan struct{}, 2), served: make(chan error, 1)}
 	s.read.Store(s.began.UnixNano())
 	s.life, s.cancel = context.WithCancel(context.Background())

@@ -8,7 +8,8 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/display"
 )
 
 // A kind is a set of JSON types.
@@ -166,9 +167,5 @@ func shorten(text string) string {
 	if len(text) <= maxQuotedBytes {
 		return text
 	}
-	end := maxQuotedBytes
-	for end > 0 && !utf8.RuneStart(text[end]) {
-		end--
-	}
-	return text[:end] + "..."
+	return display.Clip(text, maxQuotedBytes) + "..."
 }

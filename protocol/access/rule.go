@@ -13,13 +13,11 @@ import (
 
 // Limits of users, tokens and rules.
 const (
-	MaxUserName  = 100    // not a limit of the broker; see MaxPrincipal
 	MaxUsers     = 10_000 // of a broker
 	MaxTokens    = 16     // of a user
 	MaxTokenID   = 32     // bytes
 	MaxPattern   = protocol.MaxGroup
 	MaxPrincipal = MaxPattern // bytes of a user name
-	maxRulesPage = 100
 )
 
 // Roles is a set of roles. A user's rights are those of their roles and allow rules, minus those of their deny

@@ -1,6 +1,7 @@
 package annotate
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -129,7 +130,7 @@ func aboutOpcode(s *protocol.OpcodeSpec) Topic {
 	if m := ArgsOf(s.Opcode); m != nil {
 		t.Text = m.Text
 	}
-	none := func(text string) string { return cmpOr(text, "nothing") }
+	none := func(text string) string { return cmp.Or(text, "nothing") }
 	t.Facts = []Fact{{"right", s.Right.String()}, {"since version", decimal(uint64(s.Since))}, {"request", none(s.Args)}, {"response", none(s.Result)}}
 	for _, side := range []struct {
 		name string

@@ -1,6 +1,7 @@
 package annotate
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -395,7 +396,7 @@ func (b *builder) shortNames() {
 // record), as the fields of a control record, or as messages. The sizes, the record count and the checksum are computed
 // unless they were given, which allows building damaged frames.
 func (b *builder) data() []byte {
-	op, err := ParseValue("control", cmpOr(b.fields["prelude.opcode"], "0"), b.now)
+	op, err := ParseValue("control", cmp.Or(b.fields["prelude.opcode"], "0"), b.now)
 	if err != nil {
 		b.fail("prelude.opcode", "%v", err)
 	}
@@ -451,13 +452,6 @@ func (b *builder) inner() []byte {
 		b.fail("frame", "%v", err)
 	}
 	return frame
-}
-
-func cmpOr(a, b string) string {
-	if a == "" {
-		return b
-	}
-	return a
 }
 
 // prelude builds the prelude. Unless the flags were given, they announce exactly the optional fields that were.

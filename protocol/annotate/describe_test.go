@@ -71,8 +71,7 @@ func TestDescribeWritesEachFieldWithPlaceBytesNameAndValue(t *testing.T) {
 		dump(t, "zeros", make([]byte, 32), 0, Style{}) +
 		dump(t, "an unknown class that ends the connection", wiretest.Head(0x7F, 0, 0, 0), 0, Style{}) +
 		dump(t, "an unknown class that is skipped", vectors["skip-unknown"], 0, Style{}) +
-		dump(t, "an unknown prelude flag", wiretest.Changed(headers, protocol.HeaderSize+1, 0x30, true), 0, Style{}) +
-		dump(t, "in colour", every[:31], 0, Style{Color: true})
+		dump(t, "an unknown prelude flag", wiretest.Changed(headers, protocol.HeaderSize+1, 0x30, true), 0, Style{})
 	wiretest.Golden(t, "testdata/describe.txt", text)
 }
 

@@ -34,7 +34,7 @@ func FuzzExplain(f *testing.F) {
 			parts++
 			require.LessOrEqual(t, parts, len(b)+64)
 		}
-		require.NoError(t, Describe(io.Discard, Explain(b, records), Style{Color: mend}))
+		require.NoError(t, Describe(io.Discard, Explain(b, records), Style{}))
 		if _, err := protocol.CheckFrame(b, protocol.DefaultMessageBytes); err == nil {
 			require.False(t, wrong, "an accepted frame has nothing wrong")
 		}

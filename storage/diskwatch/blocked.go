@@ -27,10 +27,7 @@ func (d *Disk) blockedSegments() map[string]*ReadError {
 // Blocked returns the error of a segment directly in dir whose read is blocked, or nil. Unreadable is cheaper, but
 // learns of it up to a second later.
 func (d *Disk) Blocked(dir string) error {
-	if err := d.blockedSegments()[dir]; err != nil {
-		return err
-	}
-	return nil
+	return d.blockedSegments()[dir]
 }
 
 // publishBlocked updates what Unreadable reports about blocked reads.

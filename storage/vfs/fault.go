@@ -94,21 +94,14 @@ func (s ShortWrite) Unwrap() error {
 }
 
 // FailedWriteback is an error that a decide function returns to make the device fail the writes that a StartWriteback
-// starts. On a Mem, the call succeeds as it does on Linux, and a later Sync fails with Err. Any other operation just
+// starts. On a Mem, the call succeeds as it does on Linux, and a later Sync fails with EIO. Any other operation just
 // fails with it.
-type FailedWriteback struct {
-	Err error // nil means syscall.EIO
-}
+type FailedWriteback struct{}
 
 func (w FailedWriteback) Error() string { return fmt.Sprintf("write-back: %v", w.Unwrap()) }
 
 // Unwrap returns what the writes fail with.
-func (w FailedWriteback) Unwrap() error {
-	if w.Err == nil {
-		return syscall.EIO
-	}
-	return w.Err
-}
+func (FailedWriteback) Unwrap() error { return syscall.EIO }
 
 // Fault wraps fsys and calls decide before every operation. If decide returns an error, the operation fails with it
 // and has no effect. decide may also block to delay the operation.

@@ -265,7 +265,7 @@ func TestTheDiagnosisSaysThatNothingMatches(t *testing.T) {
 		a := s.queueActivity()
 		require.Equal(s, activity.Unusual, a.State)
 		require.Contains(s, a.Diagnosis, "50 messages and none has matched")
-		require.EqualValues(s, 50, a.LastMinute.Count(activity.Filtered))
+		require.EqualValues(s, 50, countInLastMinute(a.LastMinute, activity.Filtered))
 
 		testenv.Sleep(2 * activity.Window)
 		a = s.queueActivity()
@@ -311,4 +311,15 @@ func TestStoredFiltersOfLevel6OpenWhole(t *testing.T) {
 		require.EqualValues(s, 7, s.queueActivity().Filtered)
 		s.requireFiltered(s.queue(), 1)
 	})
+}
+
+func countInLastMinute(m *activity.LastMinute, line activity.Line) uint64 {
+	for _, section := range m.Sections {
+		for _, entry := range section.Lines {
+			if section.Name+"."+entry.Name == line.String() {
+				return entry.Count
+			}
+		}
+	}
+	return 0
 }

@@ -14,7 +14,6 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/vfs"
-	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/sim/seeded"
 	"github.com/millrace-mq/millrace/test/sim/workload"
 )
@@ -43,7 +42,6 @@ var (
 // disk decides what happens to each call to the disk of a node, and measures its use.
 type disk struct {
 	history *workload.History
-	report  func(model.Verdict)
 	owner   string
 	latency time.Duration // of the slowest flush
 	holds   *holds
@@ -75,7 +73,7 @@ type diskUsage struct {
 }
 
 func newDisk(r *run, owner string) *disk {
-	d := &disk{history: r.History, report: r.Report, owner: owner, rng: r.Rand(owner + " disk")}
+	d := &disk{history: r.History, owner: owner, rng: r.Rand(owner + " disk")}
 	d.holds = newHolds(r.History, owner)
 	d.segments = map[string]int{}
 	if seeded.Active() { // with the ordinary runtime, a sleep under a lock stops virtual time

@@ -79,18 +79,3 @@ func (a *Account) lastMinute(held Held) *LastMinute {
 	}
 	return m
 }
-
-// Count returns the number of a line. A nil account has only zeros.
-func (m *LastMinute) Count(line Line) uint64 {
-	if m == nil {
-		return 0
-	}
-	for _, section := range m.Sections {
-		for _, entry := range section.Lines {
-			if section.Name+"."+entry.Name == line.String() {
-				return entry.Count
-			}
-		}
-	}
-	return 0
-}

@@ -18,7 +18,6 @@ import (
 type DeadFilter struct {
 	Reason *regexp.Regexp // of reason and error; nil = any
 	Since  time.Time      // earliest time of death; zero = any
-	origin string         // topic; empty = any
 
 	Queue    string // that failed the job; empty = any
 	Group    string // the consumer group that gave up the record; empty = any
@@ -30,8 +29,6 @@ type DeadFilter struct {
 }
 
 // apply returns the selection of a topic's dead letters that match the filter; view says which partitions to skip.
-// Several topics can share a dead-letter topic, so it also stores in f the source topic to which the selection is
-// limited.
 func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.Availability, topic string) (jobs.LetterSelection, error) {
 	filter := jobs.LetterFilter{Reason: f.Reason, Since: f.Since, Queue: f.Queue, Group: f.Group,
 		Pattern: f.Pattern, Contains: f.Contains}
@@ -42,9 +39,7 @@ func (f *DeadFilter) apply(ctx context.Context, cl *client.Client, view *manage.
 		flows := jobtrack.NewCancellationChecker(raw.Of(cl), time.Now)
 		filter.Also = func(d *jobs.Letter) bool { return d.FlowCancelled(ctx, view, flows) }
 	}
-	s, err := jobs.SelectLetters(ctx, cl, view, topic, filter)
-	f.origin = s.Origin
-	return s, err
+	return jobs.SelectLetters(ctx, cl, view, topic, filter)
 }
 
 // cancelledSelection returns the arguments for a suggested dlq drop that removes only the letters of cancelled flows.

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/auth/guard"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/server"
@@ -59,12 +61,7 @@ func openCertificate(cfg *config.Config, failed func(error)) (*guard.Certificate
 
 // hasAdmin reports whether any user has the admin role, even one who can log in only with a certificate.
 func hasAdmin(g *guard.Guard) bool {
-	for _, u := range g.Table().Users() {
-		if u.Roles&access.RoleAdmin != 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(g.Table().Users(), func(u *auth.User) bool { return u.Roles&access.RoleAdmin != 0 })
 }
 
 // securityText describes how clients connect, for the banner.

@@ -17,10 +17,5 @@ func (v Violation) IsKnown() bool { return exceptions[v.Rule] != "" }
 
 // Failed reports whether there is a violation that is no listed exception.
 func (v Verdict) Failed() bool {
-	for _, violation := range v {
-		if !violation.IsKnown() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(v, func(violation Violation) bool { return !violation.IsKnown() })
 }

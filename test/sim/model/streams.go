@@ -1,6 +1,7 @@
 package model
 
 import (
+	"maps"
 	"slices"
 	"time"
 )
@@ -91,13 +92,7 @@ func (l Log) has(e Entry) bool {
 }
 
 // partitions returns the partitions that have messages, in order.
-func (l Log) partitions() (all []uint32) {
-	for partition := range l {
-		all = append(all, partition)
-	}
-	slices.Sort(all)
-	return all
-}
+func (l Log) partitions() []uint32 { return slices.Sorted(maps.Keys(l)) }
 
 // checkEntries checks what holds in every such log, and reports whether the other rules can use it.
 func (l Log) checkEntries(v *Verdict) bool {

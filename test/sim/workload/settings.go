@@ -37,9 +37,6 @@ func (e *Env) TopicSettings(topic string) *Settings {
 	return s
 }
 
-// UpgradeHeld reports whether the run begins with upgrade.hold, so that the features of the next release are off.
-func (e *Env) UpgradeHeld() bool { return e.Hold != "" }
-
 // QueueSettings returns the default settings of a queue.
 func (e *Env) QueueSettings(queue string) *Settings {
 	return &Settings{env: e, owner: queue, table: protocol.QueueSettings}

@@ -1,6 +1,7 @@
 package behavior
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -160,9 +161,7 @@ func (s *scene) keptRate(perSecond float64) {
 // status asks for a status through the interface, by default in the queue q, and checks its state and attempts.
 func (s *scene) status(l Lookup, state string, attempts int) Status {
 	s.Helper()
-	if l.Queue == "" {
-		l.Queue = "q"
-	}
+	l.Queue = cmp.Or(l.Queue, "q")
 	got, err := s.in.Status(s.Context(), s.at, l)
 	s.ok(err)
 	require.Equal(s, state, got.State)

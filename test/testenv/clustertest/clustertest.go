@@ -14,6 +14,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -120,9 +121,7 @@ func New(t *testing.T, options ...Options) *Cluster {
 		c.options = options[0]
 	}
 	c.fabric.Latency = c.options.Latency
-	if c.options.Nodes == 0 {
-		c.options.Nodes = 3
-	}
+	c.options.Nodes = cmp.Or(c.options.Nodes, 3)
 	t.Cleanup(func() {
 		for _, n := range c.Nodes {
 			if n.Running() {
