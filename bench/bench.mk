@@ -16,7 +16,7 @@ bench: ## Run the Go benchmarks
 	$(GO) test $(GCFLAGS) -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 state-figures: ## Measure memory and costs at the usual size and at ten times that (a quiet machine; ulimit -n 65536)
-	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/...
+	$(GO) test $(GCFLAGS) -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker ./test/integration ./test/overload
 
 COSTS     := $(CURDIR)/bin/costs.jsonl
 COSTS_RUN  = TEST_REQUIRE_TOOLS=1 $(GO) test -C $(1) $(GCFLAGS) -p 1 -count=1 -vet=off -timeout 6h -tags clients \
