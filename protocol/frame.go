@@ -283,7 +283,10 @@ func SizeStored(b []byte, limit uint64) (int, error) {
 // returns the frame's size.
 //
 // Errors: BadFrame, TooLarge, BadChecksum; BadFrame also when b ends inside the frame.
-func CheckStored(b []byte, limit uint64) (int, error) {
+func CheckStored(b []byte, limit uint64) (int, error) { return checkStored(b, limit, true) }
+
+// checkStored is CheckStored, which ignores the checksum unless the frame is sealed.
+func checkStored(b []byte, limit uint64, sealed bool) (int, error) {
 	n, err := SizeStored(b, limit)
 	if err != nil {
 		return 0, err
@@ -292,7 +295,7 @@ func CheckStored(b []byte, limit uint64) (int, error) {
 		return 0, &Error{Code: BadFrame, Detail: fmt.Sprintf("frame of %d bytes in %d", max(n, HeaderSize), len(b))}
 	}
 	f := Frame(b[:n])
-	if f.Sum() != f.Check() {
+	if sealed && f.Sum() != f.Check() {
 		return 0, &Error{Code: BadChecksum, Detail: fmt.Sprintf("frame at offset %d: checksum is %016x, computed %016x", f.Header().Offset(), f.Check(), f.Sum())}
 	}
 	at := HeaderSize + int(f.Header().KeySize())

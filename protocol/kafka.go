@@ -52,15 +52,20 @@ func (f Frame) KafkaBatch() []byte {
 	return f.Body()[sizePrefix:]
 }
 
-// EncloseKafka makes a frame around a Kafka record batch of count records, without copying it. It appends the bytes that
-// precede the batch to dst, and returns those that follow it as tail. The layout and codec of p are ignored.
-func EncloseKafka(dst []byte, p Prelude, batch []byte, count uint32) (head []byte, tail [TailSize]byte) {
+// AppendKafkaHead appends the bytes that precede a Kafka record batch of count records in its frame. With the batch and
+// TailSize zeros, they are a frame for SealKafkaRun. The layout and codec of p are ignored.
+func AppendKafkaHead(dst []byte, p Prelude, batch []byte, count uint32) []byte {
 	p.Layout, p.Codec = LayoutKafka, codecBuiltIn
 	h := Header{byte(MagicData)}
 	h.SetSizes(0, uint32(preludeSize(p.Flags)+sizePrefix+len(batch)+TailSize))
 	h.SetRecordCount(count)
-	head = appendU32(p.AppendTo(append(dst, h[:]...)), 0)
+	return appendU32(p.AppendTo(append(dst, h[:]...)), 0)
+}
 
+// EncloseKafka makes a frame around a Kafka record batch of count records, without copying it. It appends the bytes that
+// precede the batch to dst, and returns those that follow it as tail.
+func EncloseKafka(dst []byte, p Prelude, batch []byte, count uint32) (head []byte, tail [TailSize]byte) {
+	head = AppendKafkaHead(dst, p, batch, count)
 	var sum xxhash.Digest
 	sum.Reset()
 	_, _ = sum.Write(head[len(dst)+17:]) // as in Frame.Sum; a hash takes every write
@@ -76,7 +81,17 @@ func EncloseKafka(dst []byte, p Prelude, batch []byte, count uint32) (head []byt
 // Bounds: the records take at most MaxDecompressed bytes, both in Kafka's form and as plain ones.
 // Errors: those of CheckStored; BadFrame, TooLarge.
 func CheckKafkaRun(b []byte, maxMessage uint32) (Run, error) {
-	n, err := CheckStored(b, MaxDataFrame)
+	return checkKafkaRun(b, maxMessage, true)
+}
+
+// SealKafkaRun is CheckKafkaRun for a frame that was made in this process, of a batch whose CRC was verified there. Such
+// a frame needs no checksum yet.
+func SealKafkaRun(b []byte, maxMessage uint32) (Run, error) {
+	return checkKafkaRun(b, maxMessage, false)
+}
+
+func checkKafkaRun(b []byte, maxMessage uint32, verifiesSums bool) (Run, error) {
+	n, err := checkStored(b, MaxDataFrame, verifiesSums)
 	if err != nil {
 		return Run{}, err
 	}
@@ -86,8 +101,10 @@ func CheckKafkaRun(b []byte, maxMessage uint32) (Run, error) {
 	if n != len(b) || batch == nil || hasAttributes {
 		return Run{}, &Error{Code: BadFrame, Detail: "a Kafka frame must hold one batch, be alone in its run, and have no attributes but its producer's"}
 	}
-	if err := batch.CheckCRC(); err != nil {
-		return Run{}, badKafkaBatch(err)
+	if verifiesSums {
+		if err := batch.CheckCRC(); err != nil {
+			return Run{}, badKafkaBatch(err)
+		}
 	}
 	if batch.Codec() != kafkabatch.None && uint32(len(batch)) <= maxMessage {
 		maxMessage = MaxDecompressed

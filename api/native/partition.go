@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/internal/tlsio"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/txn"
@@ -88,6 +89,12 @@ func (p *Partition) Close() {
 	if p != nil {
 		p.handle.release(nil)
 	}
+}
+
+// InProcess reports whether p is open on a connection to a node in this process.
+func (p *Partition) InProcess() bool {
+	_, isPipe := p.handle.link.conn.(*inproc.Pipe)
+	return isPipe
 }
 
 // Older reports whether the fields of p are older than age.

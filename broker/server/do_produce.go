@@ -154,7 +154,7 @@ func (c *conn) acceptRun(r *producedRun, flags uint32, frames []byte, topic *bro
 	if flags&rpc.RunConverted != 0 && countsCompressed(frames, topic) {
 		maxMessage = max(maxMessage, protocol.MaxDecompressed)
 	}
-	run, err := checkFrames(frames, flags, maxMessage, topic)
+	run, err := c.checkFrames(frames, flags, maxMessage, topic)
 	if err != nil {
 		return err
 	}
@@ -187,7 +187,7 @@ func (c *conn) acceptRun(r *producedRun, flags uint32, frames []byte, topic *bro
 			return err
 		}
 		// Verify the result too, because an LZ4 frame may have held a larger message.
-		if run, err = checkFrames(plain, flags, maxMessage, topic); err != nil {
+		if run, err = c.checkFrames(plain, flags, maxMessage, topic); err != nil {
 			return err
 		}
 	}
@@ -200,14 +200,14 @@ func (c *conn) acceptRun(r *producedRun, flags uint32, frames []byte, topic *bro
 
 // checkFrames verifies the frames of a run whose header has these flags. Redriven dead letters and Kafka batches have
 // layouts that an ordinary publish may not use, so each has its own check.
-func checkFrames(frames []byte, flags uint32, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
+func (c *conn) checkFrames(frames []byte, flags uint32, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
 	switch {
 	case flags&protocol.RunRedrive != 0:
 		return protocol.CheckRedriveRun(frames, maxMessage)
 	case flags&protocol.RunRedriveAll != 0:
 		return protocol.CheckRedriveAllRun(frames, maxMessage)
 	case startsWithKafkaFrame(frames):
-		return checkKafkaRun(frames, maxMessage, topic)
+		return c.checkKafkaRun(frames, maxMessage, topic)
 	}
 	return protocol.CheckRun(frames, maxMessage)
 }

@@ -120,6 +120,7 @@ func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, er
 	}
 	c.lastRun.Store(h.Offset())
 	if refused == nil {
+		c.sealForLeader(b[protocol.HeaderSize:total])
 		c.cluster.Produce(d.route.remote, b[:total])
 		return total, nil
 	}

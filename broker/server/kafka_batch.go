@@ -21,11 +21,15 @@ func startsWithKafkaFrame(run []byte) bool {
 
 // checkKafkaRun verifies a publish that contains an unchanged Kafka batch, and refuses it if the topic does not store
 // such batches, or no compressed ones. After a refusal, the gateway converts the batch and sends it again.
-func checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
+func (c *conn) checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
 	if !keepsKafka(topic) {
 		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Detail: "the topic does not store Kafka's batches unchanged"}
 	}
-	checked, err := protocol.CheckKafkaRun(run, maxMessage)
+	check := protocol.CheckKafkaRun
+	if c.gatewayPipe() != nil { // that gateway has just verified the batch's CRC, and leaves the frame's checksum to the node
+		check = protocol.SealKafkaRun
+	}
+	checked, err := check(run, maxMessage)
 	if err != nil {
 		return checked, err
 	}
@@ -34,6 +38,13 @@ func checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (proto
 		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Setting: "compression", Detail: "the topic does not store compressed batches"}
 	}
 	return checked, nil
+}
+
+// sealForLeader gives a Kafka frame from a gateway in this process its checksum, before the run goes to another node.
+func (c *conn) sealForLeader(run []byte) {
+	if c.gatewayPipe() != nil && startsWithKafkaFrame(run) {
+		protocol.Frame(run).Seal()
+	}
 }
 
 // countsCompressed reports whether the flag rpc.RunConverted is honored for a run, so that its messages may exceed

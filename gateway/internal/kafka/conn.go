@@ -55,6 +55,7 @@ type conn struct {
 	sasl           login
 	request        *exchange // the one whose handler runs
 	clientID       string    // of that request
+	lastSize       int       // bytes of the last request that was read
 
 	librdkafka bool // the client's software is built on it
 	franz      bool // that software is franzClient

@@ -325,8 +325,8 @@ func (p *produceCall) convert(ctx context.Context, b *batch) error {
 	return nil
 }
 
-// makeRun makes the run that carries a batch to the broker. The run encloses the batch unchanged if the topic can store
-// it so, and otherwise has the records converted to frames.
+// makeRun decides in which form a batch goes to the broker. It stays unchanged if the topic can store it so, and
+// otherwise its records are converted to frames.
 func (p *produceCall) makeRun(ctx context.Context, b *batch, in *kmsg.RecordBatch) (err error) {
 	w := b.writer
 	b.conversion = conversion{
@@ -338,7 +338,6 @@ func (p *produceCall) makeRun(ctx context.Context, b *batch, in *kmsg.RecordBatc
 	pooled := p.producer.pooling.link != nil // only a conversion shows whether the batch would delay the other members
 	if !pooled && w.sendsUnchanged(b.records) {
 		b.form = unchanged
-		b.enclose()
 		return nil
 	}
 	if b.buffer, err = p.x.toRun(ctx, in, b.prelude(), b.conversion); err != nil {
@@ -355,9 +354,14 @@ func numberOf(id int64, epoch int16) protocol.Prelude {
 	return protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: uint64(id), ProducerEpoch: uint16(epoch)}
 }
 
+// send sends the runs of batches. That of an unchanged batch is made for each attempt, because it depends on the
+// batch's sequence and on the connection.
 func send(ctx context.Context, batches []*batch) {
 	runs := make([]*native.Outgoing, len(batches))
 	for i, b := range batches {
+		if b.form == unchanged {
+			b.enclose()
+		}
 		runs[i] = &b.Outgoing
 	}
 	native.Send(ctx, runs)

@@ -328,11 +328,8 @@ func (b *batch) renumber(first uint32) {
 		return
 	}
 	b.first = first
-	switch b.form {
-	case converted:
+	if b.form == converted {
 		renumber(b.Bytes, first)
-	case unchanged:
-		b.enclose()
 	}
 }
 

@@ -65,9 +65,16 @@ func (b *batch) prelude() protocol.Prelude {
 }
 
 // enclose wraps a Kafka batch in a frame without converting or copying it. The request to the broker is then made of
-// three parts: the frame's head, the batch in the client's own buffer, and the frame's tail.
+// three parts: the frame's head, the batch in the client's own buffer, and the frame's tail. A node in this process
+// computes the frame's checksum itself.
 func (b *batch) enclose() {
-	head, tail := protocol.EncloseKafka(make([]byte, protocol.HeaderSize, frameOverhead), b.prelude(), b.records, b.count)
+	head := make([]byte, protocol.HeaderSize, frameOverhead)
+	var tail [protocol.TailSize]byte
+	if b.Partition.InProcess() {
+		head = protocol.AppendKafkaHead(head, b.prelude(), b.records, b.count)
+	} else {
+		head, tail = protocol.EncloseKafka(head, b.prelude(), b.records, b.count)
+	}
 	b.Bytes, b.More = head, [][]byte{b.records, tail[:]}
 }
 

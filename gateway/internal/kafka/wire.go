@@ -125,7 +125,8 @@ func (c *conn) watchClient() (present context.Context, stop func()) {
 	}
 }
 
-// read returns the size bytes of a request. Its buffer grows as they arrive, so a false size holds little memory.
+// read returns the size bytes of a request. Its buffer grows as they arrive, so a false size holds little memory. The
+// previous request counts as arrived, so that a client whose requests are of similar sizes needs only one buffer.
 func (x *exchange) read(size int) ([]byte, error) {
 	c := x.conn
 	// admitShared judges the request by its whole size, not by the part that has arrived.
@@ -133,7 +134,7 @@ func (x *exchange) read(size int) ([]byte, error) {
 	defer func() { x.unread = 0 }()
 	// Each round borrows a larger buffer, copies what has arrived so far, and fills the rest from the socket.
 	var have *buffer
-	for room := min(size, allowance); ; room = min(size, room*growth) {
+	for room := min(size, max(allowance, c.lastSize*growth)); ; room = min(size, room*growth) {
 		c.reading.stop() // a wait for memory is not the client's fault
 		more, err := x.borrow(c.closing, room)
 		if err != nil {
@@ -149,6 +150,7 @@ func (x *exchange) read(size int) ([]byte, error) {
 		}
 		have.bytes = have.bytes[:room]
 		if room == size {
+			c.lastSize = size
 			return have.bytes, nil
 		}
 	}
