@@ -229,6 +229,9 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 	if unsent != nil {
 		return
 	}
+	if pipe, ok := l.conn.(*inproc.Pipe); ok && pipe.TryWrite(out...) {
+		return
+	}
 	// A write cannot be taken back halfway, so the end of ctx ends the link.
 	defer context.AfterFunc(ctx, func() { l.abandon(ctx.Err()) })()
 	if _, err := tlsio.WriteBuffers(l.conn, &out); err != nil {

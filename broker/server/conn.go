@@ -133,7 +133,9 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}
-	c.loop.source, _ = nc.(socket.PollSource)
+	if httpOrigin(nc) == nil { // the HTTP API joins the publishes of its clients itself
+		c.loop.source, _ = nc.(socket.PollSource)
+	}
 	return c
 }
 

@@ -14,7 +14,8 @@
 //	            └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
 //
 // A connection that only publishes is served by a publish loop in place of its reader. The loop runs the same steps for
-// many connections at once, and flushes on its own goroutine.
+// many connections at once, and flushes on its own goroutine. The pipes of a gateway in this process have loops of
+// their own.
 //
 // A subscription either follows the stream or receives leases from a queue. A queue's run is preceded by a lease table,
 // and a stored batch is sliced if few of its messages are leased. SETTLE requests are batched like runs, with one call

@@ -55,11 +55,21 @@ type publishLoop struct {
 	timing   bool // timer is set
 }
 
-// newLoops returns the loops of one kind. One loop keeps about one core busy; the rest is left to consumers.
-func newLoops(s *Server, kind traffic) []*publishLoop {
-	loops := make([]*publishLoop, min(max(runtime.GOMAXPROCS(0)/2, 1), maxLoops))
-	for i := range loops {
-		loops[i] = &publishLoop{server: s, kind: kind, caller: storage.FlushCaller(i + 1), members: make(map[uint64]*conn)}
+// loopKind says which connections a loop serves.
+type loopKind struct {
+	runs  traffic
+	pipes bool // those of a gateway in this process, which cannot share a PollSet with sockets
+}
+
+// newLoops returns the loops of every kind. One loop keeps about one core busy; the rest is left to consumers.
+func newLoops(s *Server) map[loopKind][]*publishLoop {
+	loops := make(map[loopKind][]*publishLoop)
+	var caller storage.FlushCaller
+	for _, kind := range []loopKind{{durableRuns, false}, {durableRuns, true}, {writtenRuns, false}, {writtenRuns, true}} {
+		for range min(max(runtime.GOMAXPROCS(0)/2, 1), maxLoops) {
+			caller++
+			loops[kind] = append(loops[kind], &publishLoop{server: s, kind: kind.runs, caller: caller, members: make(map[uint64]*conn)})
+		}
 	}
 	return loops
 }

@@ -66,7 +66,7 @@ func (c *conn) chooseLoop() *publishLoop {
 		s.last, s.streak = seen, 0
 	}
 	s.streak++
-	loops := c.server.loops[seen]
+	loops := c.server.loops[loopKind{runs: seen, pipes: c.gatewayPipe() != nil}]
 	// streak counts consecutive reads of one kind. joinDelay grows after short stays in a loop; see stayIn.
 	if len(loops) == 0 || s.streak <= s.joinDelay || c.consumes() {
 		return nil

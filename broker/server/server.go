@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -131,7 +132,7 @@ type Server struct {
 	lifetime context.Context // cancelled when the server closes
 	cancel   context.CancelFunc
 	start    time.Time
-	loops    map[traffic][]*publishLoop
+	loops    map[loopKind][]*publishLoop
 	logins   *netutil.HandshakeQueue
 	limiter  guard.LoginLimiter
 	tls      *tls.Config // Options.TLS, with handshakes that wait in logins
@@ -200,7 +201,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.clients.Measure(s.clientBytes)
 	s.shareBuffers()
 	b.Runtime().Validation.SetBudget(s.buffers)
-	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
+	s.loops = newLoops(s)
 	s.inMemory = b.InMemory()
 	// Build the service, which executes the requests that need no connection.
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
@@ -383,7 +384,7 @@ func (s *Server) Close() error {
 	s.cancel()
 	s.buffers.Wake()
 	s.readers.Wait()
-	for _, l := range slices.Concat(s.loops[writtenRuns], s.loops[durableRuns]) {
+	for _, l := range slices.Concat(slices.Collect(maps.Values(s.loops))...) {
 		l.close()
 	}
 	s.background.Wait()

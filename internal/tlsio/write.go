@@ -46,6 +46,12 @@ func WriteBuffers(nc net.Conn, parts *net.Buffers) (int64, error) {
 		n, err := Write(nc, (*parts)[0])
 		return int64(n), err
 	}
+	// net.Buffers joins the parts only for the connections of package net.
+	if joins, ok := nc.(interface {
+		WriteBuffers(*net.Buffers) (int64, error)
+	}); ok {
+		return joins.WriteBuffers(parts)
+	}
 	batch := Begin(nc)
 	if !batch.Gathers() {
 		return parts.WriteTo(nc)

@@ -24,6 +24,8 @@ type stream struct {
 	writing        bool // a write waits for lent to be read
 	filling        bool // the reader runs lent.fill or lent.locate, without mu
 	reader, writer side
+
+	ready func() // see Notify; may be nil
 }
 
 // loan is the bytes of a write that the reader takes directly from the writer.
@@ -69,10 +71,13 @@ func (s *side) err() error {
 
 // Read implements net.Conn. It returns buffered bytes first, and otherwise takes bytes directly from a large write that
 // is waiting. It returns io.EOF once the other end is closed and the buffer is empty.
-func (p *Pipe) Read(b []byte) (n int, err error) {
+func (p *Pipe) Read(b []byte) (n int, err error) { return p.read(b, true) }
+
+func (p *Pipe) read(b []byte, waits bool) (n int, err error) {
 	s := p.in
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	defer s.announce()
 	for {
 		switch err := s.reader.err(); {
 		case err != nil:
@@ -92,6 +97,8 @@ func (p *Pipe) Read(b []byte) (n int, err error) {
 			}
 			// Nothing could be taken from the large write. If it has failed, the writer gets the error, so keep waiting.
 			continue
+		case !waits:
+			return 0, nil
 		}
 		s.reader.changed.Wait()
 	}
@@ -136,13 +143,16 @@ func (s *stream) writeErr() error {
 	return s.writer.err()
 }
 
-// TryWrite writes all of b if that takes no wait, and otherwise nothing.
-func (p *Pipe) TryWrite(b []byte) bool {
+// TryWrite writes all parts if that takes no wait, and otherwise nothing.
+func (p *Pipe) TryWrite(parts ...[]byte) bool {
 	s := p.out
 	s.mu.Lock()
-	fits := !s.writing && len(s.buffer)+len(b) <= pipeBuffer && s.writeErr() == nil
+	fits := !s.writing && len(s.buffer)+sizeOf(parts) <= pipeBuffer && s.writeErr() == nil
 	if fits {
-		s.buffer = append(s.buffer, b...)
+		for _, part := range parts {
+			s.buffer = append(s.buffer, part...)
+		}
+		s.announce()
 	}
 	s.mu.Unlock()
 	if fits {
@@ -180,6 +190,7 @@ func (p *Pipe) lend(l loan) (n int, err error) {
 	}
 	s.lent, s.writing = l, true
 	s.reader.changed.Broadcast()
+	s.announce()
 	// Wait until the reader has taken everything or the write fails, but never return while fill is running.
 	for s.filling || s.lent.open() && s.writeErr() == nil {
 		s.writer.changed.Wait()
@@ -198,6 +209,7 @@ func (s *stream) change(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
+	s.announce()
 	s.reader.changed.Broadcast()
 	s.writer.changed.Broadcast()
 }

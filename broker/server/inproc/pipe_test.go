@@ -5,10 +5,13 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"net"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/concurrent"
 )
 
 func TestEveryKindOfWriteArrivesInOrder(t *testing.T) {
@@ -40,16 +43,46 @@ func writeInPieces(p *Pipe, rest []byte, rng *rand.Rand) (err error) {
 	for len(rest) > 0 && err == nil {
 		piece := rest[:min(len(rest), rng.IntN(2*pipeBuffer))]
 		rest = rest[len(piece):]
-		if rng.IntN(2) == 0 {
+		switch rng.IntN(3) {
+		case 0:
 			_, err = p.Write(piece)
-			continue
+		case 1:
+			cut := rng.IntN(len(piece) + 1)
+			_, err = p.WriteBuffers(&net.Buffers{piece[:cut], piece[cut:]})
+		default:
+			_, err = p.WriteFrom(len(piece), func(b []byte, at int) error {
+				copy(b, piece[at:])
+				return nil
+			})
 		}
-		_, err = p.WriteFrom(len(piece), func(b []byte, at int) error {
-			copy(b, piece[at:])
-			return nil
-		})
 	}
 	return err
+}
+
+func TestAReaderThatWaitsOnlyForNotifyGetsEveryWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := newPipe()
+		want := make([]byte, 1<<20)
+		_, _ = rand.NewChaCha8([32]byte{1}).Read(want) // it cannot fail
+		failed, ready := make(chan error, 1), make(chan struct{}, 1)
+		go func() {
+			defer near.Close()
+			failed <- writeInPieces(near, want, rand.New(rand.NewPCG(1, 2)))
+		}()
+		far.Notify(func() { concurrent.Wake(ready) })
+		var got []byte
+		buffer := make([]byte, pipeBuffer/3)
+		for range ready {
+			n, err := far.ReadNow(buffer)
+			if err == io.EOF {
+				break
+			}
+			require.NoError(t, err)
+			got = append(got, buffer[:n]...)
+		}
+		require.NoError(t, <-failed)
+		require.True(t, bytes.Equal(want, got))
+	})
 }
 
 func TestAFailedFillGivesTheReaderNothing(t *testing.T) {

@@ -138,7 +138,7 @@ func TestACLManagerWithADistinguishedNameCannotAddNativeRules(t *testing.T) {
 	})
 }
 
-func TestACLHostsApplyToPooledProducers(t *testing.T) {
+func TestACLHostsApplyToProducersInAPublishLoop(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startAnnsProducers(t)
 		local := inproc.Listen()
@@ -156,7 +156,7 @@ func TestACLHostsApplyToPooledProducers(t *testing.T) {
 			e.sockets = append(e.sockets, s)
 		}
 		e.poolAfter(poolStreak + 2)
-		require.Len(t, e.gateways[0].pools.newest, 2)
+		require.NotZero(t, nodeStat(e.broker.Server, "loop_runs"))
 
 		writes.Deny, writes.Host = true, "127.1.0.2"
 		require.NoError(t, e.native.AddRules(t.Context(), writes))

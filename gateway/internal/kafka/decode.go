@@ -25,18 +25,19 @@ var errTooManyItems = fmt.Errorf("the request has more than %d topics, partition
 // actual number of items, and a request with too many is refused.
 func (x *exchange) decode(body []byte) error {
 	ctx, reserved := x.conn.closing, 0
-	if q, ok := x.q.(*kmsg.ProduceRequest); ok && len(body) > smallRequest {
-		// Most of a Produce request is records, which are not decoded here. Counting its items gives a much lower
-		// bound.
+	if q, ok := x.q.(*kmsg.ProduceRequest); ok {
+		// Most of a Produce request is records, which are not decoded here. So its items are counted beforehand.
 		items, err := countProduce(q, body)
 		if err != nil {
 			return err
 		}
-		reserved = items * itemSize
-	} else if len(body) > smallRequest {
-		reserved = len(body) * expansion
+		if err := x.reserve(ctx, items*itemSize); err != nil {
+			return err
+		}
+		return q.ReadFrom(body)
 	}
-	if reserved > 0 {
+	if len(body) > smallRequest {
+		reserved = len(body) * expansion
 		if err := x.reserve(ctx, reserved); err != nil {
 			return err
 		}
@@ -67,7 +68,7 @@ func (x *exchange) decode(body []byte) error {
 // tagItems is how many items an unknown tagged field counts as.
 const tagItems = 2
 
-// countProduce counts the items of a Produce request without allocating, because it is too large to decode on trust.
+// countProduce counts the items of a Produce request without allocating, because it may be too large to decode on trust.
 func countProduce(q *kmsg.ProduceRequest, body []byte) (items int, err error) {
 	b, compact := kbin.Reader{Src: body}, q.IsFlexible()
 	// length reads the length of a string, of bytes or of a list, and returns 0 for null. In the old encoding, a string

@@ -1,6 +1,7 @@
 // Package kafka serves Kafka's protocol for a broker. It stores nothing. Each client connection has its own
-// connection to the broker, on which the client logs in as its own user, and ends when that one does. Small producers
-// also share connections (see pooling.go).
+// connection to the broker, on which the client logs in as its own user, and ends when that one does. Inside a node, a
+// publish loop serves that connection while it carries only small batches. At a separate gateway, such
+// producers share connections instead (see pooling.go).
 //
 // An API is a row in api.go and a method of conn. Requests of a connection start and are answered in order.
 //

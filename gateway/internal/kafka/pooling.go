@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 
@@ -13,7 +12,7 @@ import (
 )
 
 // Producers that send small requests to a standalone broker share a connection to it, so that one system call carries the
-// batches or acknowledgements of many.
+// batches or acknowledgements of many. Inside a node, its publish loops serve such producers instead.
 const (
 	minPooled = 4  // producers for which a pool connects
 	maxPooled = 64 // producers of a pool
@@ -28,15 +27,9 @@ const (
 	maxDepartures = 10
 )
 
-// poolKey is what decides the rights of a producer.
-type poolKey struct {
-	upstream.Credentials
-	host netip.Addr // invalid if the broker does not learn it, or has no rules
-}
-
 // pool is a set of producers that share one connection to the broker, which they can because they have the same rights.
 type pool struct {
-	as     poolKey
+	as     upstream.Credentials
 	link   atomic.Pointer[native.Conn] // nil until it has connected
 	failed atomic.Bool                 // it could not connect
 
@@ -62,19 +55,19 @@ func (p *pool) retired() bool {
 // pools has the pools that take new members. The zero value is empty. It is safe for concurrent use.
 type pools struct {
 	mu     sync.Mutex
-	newest map[poolKey]*pool
+	newest map[upstream.Credentials]*pool
 }
 
 // join adds a producer to the newest pool for its credentials, and starts a new pool if that one is full or its
 // connection has ended. A shared connection pays only from minPooled producers on, so dial is true once, for the
 // producer that reaches this number and must then connect the pool.
-func (t *pools) join(as poolKey) (p *pool, dial bool) {
+func (t *pools) join(as upstream.Credentials) (p *pool, dial bool) {
 	// Each client has its own Keys, so that field must not be part of the key.
 	as.Keys = nil
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.newest == nil {
-		t.newest = map[poolKey]*pool{}
+		t.newest = map[upstream.Credentials]*pool{}
 	}
 	p = t.newest[as]
 	if p == nil || p.members == maxPooled || p.retired() {
@@ -163,19 +156,13 @@ func (c *conn) choosePool(ctx context.Context, size int) {
 
 // joinPool adds the producer to the pool for its credentials, and connects the pool if it now has enough members. It
 // returns nil if the client needs a connection of its own: after a SCRAM login, in a cluster, or if each connection
-// tells the broker its client's address.
+// tells the broker its client's address, as it does inside a node.
 func (c *conn) joinPool(ctx context.Context) *pool {
 	as, target := c.broker.credentials(), c.server.config.Broker
-	if as == nil || c.broker.clustered() || target.NamesClients() {
+	if as == nil || c.broker.clustered() || target.TellsAddresses(false) {
 		return nil
 	}
-	key := poolKey{Credentials: *as}
-	// Access rules can name hosts, so only clients of the same host may share a connection.
-	if c.broker.transport.NeedsAuth() && target.TellsAddresses(false) {
-		key.host = addrOf(c.nc)
-		ctx = upstream.ForClient(ctx, c.nc.RemoteAddr().String())
-	}
-	p, dial := c.server.pools.join(key)
+	p, dial := c.server.pools.join(*as)
 	if !dial {
 		return p
 	}

@@ -81,7 +81,7 @@ func (e *annsProducers) poolAfter(n int) *pool {
 		}
 	}
 	synctest.Wait()
-	return e.gateways[0].pools.newest[poolKey{Credentials: upstream.Credentials{User: "ann", Password: annsPassword}}]
+	return e.gateways[0].pools.newest[upstream.Credentials{User: "ann", Password: annsPassword}]
 }
 
 func TestAPoolFollowsTheQuotasRightsAndPasswordOfItsUser(t *testing.T) {

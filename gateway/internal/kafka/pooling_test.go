@@ -26,7 +26,7 @@ func (e *env) pooledProducers() (sockets []*socket, p *pool) {
 		requireStoredAt(e.t, int64(i), sockets[i%minPooled].produce(batchWith("early")))
 	}
 	synctest.Wait()
-	return sockets, e.gateways[0].pools.newest[poolKey{}]
+	return sockets, e.gateways[0].pools.newest[upstream.Credentials{}]
 }
 
 func TestAPoolCarriesBatchesAndOutlivesAllButItsLastMember(t *testing.T) {
@@ -101,13 +101,13 @@ func TestAPooledProducerRepeatsABatchWhoseAcknowledgementIsLost(t *testing.T) {
 func TestPoolsAreBoundedAndSeparateCredentials(t *testing.T) {
 	var table pools
 	ann := upstream.Credentials{User: "ann", Password: "a"}
-	first, _ := table.join(poolKey{Credentials: ann})
+	first, _ := table.join(ann)
 	for _, other := range []upstream.Credentials{{}, {User: "ann", Password: "b"}, {User: "bob", Password: "a"}, {Token: "t"}} {
-		p, _ := table.join(poolKey{Credentials: other})
+		p, _ := table.join(other)
 		require.NotSame(t, first, p)
 	}
 	for members := 2; members <= maxPooled+1; members++ {
-		p, dial := table.join(poolKey{Credentials: ann})
+		p, dial := table.join(ann)
 		require.Equal(t, members <= maxPooled, p == first)
 		require.Equal(t, members == minPooled, dial)
 	}

@@ -96,9 +96,6 @@ func (b *Broker) Clients() *clientmem.Budget { return b.config.Clients }
 // Routing reports whether Connect dials the node that it is given.
 func (b *Broker) Routing() bool { return !b.config.NoRouting }
 
-// NamesClients reports whether each connection tells the broker the address of one client.
-func (b *Broker) NamesClients() bool { return b.config.Proxy }
-
 // SessionOptions returns the options for native.NewSessions.
 func (b *Broker) SessionOptions() native.Options {
 	return native.Options{Client: clientName, Handles: handles, Subscriptions: subscriptions}
