@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -9,6 +10,9 @@ import (
 
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
+
+// ErrFileRead is wrapped by the errors of SendTo for which the disk is to blame.
+var ErrFileRead = errors.New("cannot read a segment")
 
 // copyBuffers carry the bytes of a file where sendfile cannot be used.
 var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
@@ -32,7 +36,7 @@ func (r FileRange) Cut(n int64) (first, rest FileRange) {
 
 // SendTo writes the range to nc. It uses sendfile as far as the system, the file and nc allow, and copies the rest.
 //
-// Errors: those of nc and of the disk. A part of the range may have been sent.
+// Errors: those of nc; ErrFileRead. A part of the range may have been sent.
 func (r FileRange) SendTo(nc net.Conn) error {
 	sent := r.sendfile(nc)
 	r.Sendfile.Add(uint64(sent))
@@ -48,7 +52,7 @@ func (r FileRange) SendTo(nc net.Conn) error {
 			if err == io.EOF { // which callers take for the peer's close
 				err = io.ErrUnexpectedEOF
 			}
-			return fmt.Errorf("reading a segment at %d: %w", r.Pos+sent, err)
+			return fmt.Errorf("%w at %d: %w", ErrFileRead, r.Pos+sent, err)
 		}
 		if _, err := nc.Write(chunk); err != nil {
 			return err

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"crypto/tls"
+	"errors"
 	"net"
 
 	"github.com/millrace-mq/millrace/api/native"
@@ -13,9 +14,12 @@ import (
 // sendsFromSegments reports whether the client may get batches that the gateway has not verified. It must check each
 // batch's CRC, which librdkafka and KafkaJS do not. Sarama does, but then discards the other batches of the response and
 // fetches them again for ever. TLS needs the bytes in memory anyway.
+//
+// A read that fails within a response can only close the connection, and the client would ask for the same batch for
+// ever. So after the first such failure, batches are read before a response begins, and only their partition fails.
 func (c *conn) sendsFromSegments() bool {
 	_, encrypted := c.nc.(*tls.Conn)
-	return (c.java || c.franz) && !encrypted
+	return (c.java || c.franz) && !encrypted && !c.server.diskFailed.Load()
 }
 
 // acceptStored queues a delivery whose batches are in their segment.
@@ -70,7 +74,11 @@ func (c *conn) sendInSteps(rest sockets.FileRange, holds bool) error {
 		var step sockets.FileRange
 		step, rest = rest.Cut(transferStep)
 		c.writing.transfer(holds)
-		if err := step.SendTo(c.nc); err != nil {
+		err := step.SendTo(c.nc)
+		if errors.Is(err, sockets.ErrFileRead) {
+			c.server.diskFailed.Store(true)
+		}
+		if err != nil {
 			return err
 		}
 	}

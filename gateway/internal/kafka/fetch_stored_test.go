@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"bytes"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,11 +20,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	core "github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 	"github.com/millrace-mq/millrace/test/testenv"
 )
 
@@ -203,6 +208,30 @@ func TestDamageToABatchInTheSegmentNeverGivesWrongRecords(t *testing.T) {
 			require.NoError(t, s.Close())
 			require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
 		}
+	})
+}
+
+func TestAnUnreadableBatchClosesOnlyOneConnection(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const size = 100 << 10
+		var unreadable atomic.Bool
+		failReadsOfRecords := func(op vfs.Op) error {
+			if unreadable.Load() && op.Kind == vfs.OpRead && op.Size > size/4 {
+				return syscall.EIO
+			}
+			return nil
+		}
+		e := startOneProcess(t, brokertest.Options{Broker: func(o *core.Options) { o.FS = vfs.Fault(o.FS, failReadsOfRecords) }})
+		e.createTopic("orders", 1)
+		e.socket().produceLarge(0, 1, size)
+		unreadable.Store(true)
+
+		first := e.socketOf(franzClient)
+		first.send(fetchFrom(0))
+		received, _ := io.Copy(io.Discard, first) // it ends when the gateway closes the connection
+		require.Less(t, received, int64(size))
+
+		require.Error(t, e.socketOf(franzClient).fetch(fetchFrom(0)).Err)
 	})
 }
 

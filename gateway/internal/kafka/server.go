@@ -72,6 +72,7 @@ type Server struct {
 	handshakes  netutil.HandshakeQueue
 	authOff     atomic.Bool // the broker asked for no login at the last connection
 	cannotServe atomic.Bool // the last checkBroker has failed
+	diskFailed  atomic.Bool // a segment could not be read during a response; see sendsFromSegments
 
 	maxSubscribed int // subscriptions of a consumer; the broker's default limit
 
