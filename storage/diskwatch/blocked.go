@@ -27,7 +27,10 @@ func (d *Disk) blockedSegments() map[string]*ReadError {
 // Blocked returns the error of a segment directly in dir whose read is blocked, or nil. Unreadable is cheaper, but
 // learns of it up to a second later.
 func (d *Disk) Blocked(dir string) error {
-	return d.blockedSegments()[dir]
+	if err := d.blockedSegments()[dir]; err != nil { // a nil *ReadError would not be a nil error
+		return err
+	}
+	return nil
 }
 
 // publishBlocked updates what Unreadable reports about blocked reads.
