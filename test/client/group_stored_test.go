@@ -408,6 +408,7 @@ func TestLettersAreFoundAndLoggedAfterTheirTopicHasGrown(t *testing.T) {
 		w := startGroupWork(t, g, s.diesOnBad)
 		publish("good", "bad")
 		s.requireCount(t, 1)
+		require.Regexp(t, `WARN.*made records dead letters.*records=1 partition=t/1 offset=1`, log.String())
 		_, err = c.AlterTopic(t.Context(), "t.dlq", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 2}})
 		require.NoError(t, err)
 		publish("bad", "good")

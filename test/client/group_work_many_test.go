@@ -302,6 +302,21 @@ func TestGroupCallDead(t *testing.T) {
 	})
 }
 
+func TestGroupStopsFailingOnceAllRecordsOfTheCallHaveLetters(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, log := loggedClient(t, 1)
+		publishToT(t, c, "bad")
+		startGroupWork(t, joinGroup(t, c), func(ctx context.Context, records []*client.Record) error {
+			assert.NoError(t, client.GroupCallOf(ctx).Dead(ctx, map[*client.Record]error{records[0]: errDatabaseDown}))
+			return errDatabaseDown
+		})
+		testenv.Sleep(time.Minute)
+		require.EqualValues(t, 1, countLetters(t, c))
+		require.Contains(t, log.String(), "partition continues")
+		require.NotContains(t, groupDiagnosis(t, c), errDatabaseDown.Error())
+	})
+}
+
 func TestGroupRecordsStayValid(t *testing.T) {
 	const n = 30_000
 	valueOf := func(i int) string { return strings.Repeat(strconv.Itoa(i), 20) }
