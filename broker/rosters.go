@@ -86,8 +86,8 @@ func (f *rosterFile) SetRoster(ctx context.Context, c *meta.SetRoster) error {
 }
 
 // writeWaiting applies all waiting changes to a copy of the rosters, stores that with one write, and answers each
-// change. A change that the table refuses gets its own error, and does not affect the others. The caller has filled
-// f.writing.
+// change. A change that the table refuses gets its own error, and does not affect the others. The caller holds the
+// semaphore f.writing.
 func (f *rosterFile) writeWaiting() {
 	f.mu.Lock()
 	changes := f.waiting

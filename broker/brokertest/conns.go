@@ -76,6 +76,7 @@ type wire struct {
 	conns map[net.Conn]struct{} // the broker's ends, those that are over, too
 }
 
+// drop resets every connection, so that clients see a failure and not an orderly close.
 func (w *wire) drop() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

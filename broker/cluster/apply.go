@@ -262,7 +262,9 @@ func (n *Node) dropTopic(t *meta.Topic) error {
 	// The directory goes last, so without it this is the replay of a deletion that was completed.
 	if _, err := n.options.Disk.Stat(topicdir.Dir(t.Name, t.ID)); !errors.Is(err, fs.ErrNotExist) {
 		if err := n.eachPartition([]*meta.Topic{t}, n.dropReplica)[t.ID]; err != nil {
-			if n.life.Err() == nil { // every replica has stopped, and only files remain
+			// Unless this node is stopping, every replica has stopped and only files remain. So the topic's memory is
+			// released now, and a later attempt removes the files.
+			if n.life.Err() == nil {
 				n.host.ForgetTopic(t.ID)
 			}
 			return err

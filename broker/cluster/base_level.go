@@ -80,7 +80,8 @@ func (o *Options) raiseForStart(self meta.NodeID, f *bootstrapState) (err error)
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if f.Reached < meta.BaseLevel { // otherwise only the previous copy is behind, and there is no way back to keep
+	// If CLUSTER has the level, only its previous copy lacks it. A rollback is then impossible already.
+	if f.Reached < meta.BaseLevel {
 		if err := o.refuseOldPeers(self, f); err != nil {
 			return err
 		}

@@ -45,7 +45,8 @@ var errCompacted = errors.New("server: compaction has removed a message since it
 // nextRun fills r with the run for the first unsent grants.
 //
 // The leases of a share group do not hold back compaction, and clients expect every granted message in the frames. So a
-// run from a compacted segment is checked after its section is open, when its bytes can no longer change.
+// run from a compacted segment is checked after its section is open, when its bytes can no longer change. A search
+// that has failed is checked too, because compaction may have removed what it looked for.
 //
 // Ownership: the caller releases r.section. Errors: errCompacted; those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {

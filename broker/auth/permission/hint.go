@@ -36,9 +36,10 @@ func (n Need) Hint(v *auth.View) string {
 		rule.Match = access.MatchPrefix
 	}
 	fromAnyHost := v.FromAnyHost()
-	dependsOnHost := fromAnyHost != v && n.metBy(fromAnyHost, anyName)
+	hasHostRules := fromAnyHost != v // without such rules, FromAnyHost returns v itself
+	dependsOnHost := hasHostRules && n.metBy(fromAnyHost, anyName)
 	denial := v.Denial(n.On, n.Name, n.Right)
-	if denial != nil {
+	if denial != nil { // a denial outranks what the other rules allow
 		dependsOnHost = denial.Host != ""
 	}
 	if dependsOnHost && !n.Host.IsValid() {

@@ -221,11 +221,12 @@ func (e *evidence) returned(base State) explanation {
 	if r.Snoozed > back {
 		back, jobs, verb, line = r.Snoozed, wholeJobs(e.totals().Snoozed), "snooze", DeliverySnoozed
 	}
-	if base.NeedsAttention() || e.mostlySnoozed() || e.backlog() == 0 || back <= r.Acked+r.Failed || jobs < enoughJobs {
+	explainedElsewhere := base.NeedsAttention() || e.mostlySnoozed()
+	if explainedElsewhere || e.backlog() == 0 || back <= r.Acked+r.Failed || jobs < enoughJobs {
 		return explanation{}
 	}
 	clause := percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb
-	return explanation{finding{Repeating, jobs, true, clause, nil}, setOf(line)}
+	return explanation{finding{state: Repeating, jobs: jobs, significant: true, clause: clause}, setOf(line)}
 }
 
 // expired reports the share of jobs that have expired in the last minute instead of being finished. Any expiry is

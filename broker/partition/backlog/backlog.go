@@ -171,7 +171,7 @@ func (l *Limiter) Check(st Locked) error {
 // appended together without passing the limit by more than the last of them. If the partition is full, it also returns
 // the refusal for their new messages. A run that a handler has emitted to its own topic has a higher limit (see
 // emitted.go), so it is then judged alone.
-func (l *Limiter) Admit(st Locked, entries []storage.Entry) (admitted []storage.Entry, refusal error) {
+func (l *Limiter) Admit(st Locked, entries []storage.Entry) (judged []storage.Entry, refusal error) {
 	room, refusal := l.room(st)
 	first := &entries[0].Run
 	if refusal != nil && first.Emitted {
@@ -185,7 +185,8 @@ func (l *Limiter) Admit(st Locked, entries []storage.Entry) (admitted []storage.
 		}
 		return entries, refusal
 	}
-	// Take runs until they fill the room that is left.
+	// Take runs until they fill the room that is left. If the partition is full, only the first run is refused, because
+	// its sequence number keeps later runs from overtaking it.
 	n := 1
 	for sum := entries[0].Run.Records; n < len(entries) && sum < room; n++ {
 		sum += entries[n].Run.Records
