@@ -89,9 +89,11 @@ endif
 # The programs are built first. Otherwise the first test that needs one would compile the same packages as go test.
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
+# So would a lock file in .git, which git status makes when a build asks for the revision.
 # Tests have small heaps, so the default GOGC would spend a quarter of their time on garbage collection.
 test sim-test: export GOGC := 400
 test sim-test: TIMEOUT := 20m
+test: export GIT_OPTIONAL_LOCKS := 0
 test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
 test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
