@@ -99,8 +99,8 @@ func verbatimCodec[T []byte | string]() Codec[T] {
 // cancelled earlier, so is the job, provided that the user may cancel jobs. The job has one attempt unless the question
 // has WithMaxAttempts, and its failure leaves no dead letter.
 //
-// A caller needs the rights to write to the topic and to describe the queue, and then sees only its own answers. Whoever
-// may read the topic sees all of them. Following a job that continues as a flow needs that right too.
+// A caller needs the rights to write to the topic and to describe the queue, and then sees only its own answers. A user
+// who may read the topic sees all of them. Following a job that continues as a flow needs that right too.
 //
 // Errors: *CallError; those of ctx, Producer.Send and Wait, after which the handler may have run or may still run.
 func (q *Queue) Ask(ctx context.Context, question Message) (answer []byte, err error) {

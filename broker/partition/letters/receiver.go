@@ -110,8 +110,8 @@ type originReader struct {
 }
 
 // genuine reports whether a letter whose headers name the source can be trusted. A group skips the records that have
-// letters, and whoever may write to this topic can publish any headers. So a group's letter counts only if the broker
-// has marked its frame.
+// letters, and any user who may write to this topic can publish any headers. So a group's letter counts only if the
+// broker has marked its frame.
 func (o *originReader) genuine(letter *protocol.Record) bool {
 	if !o.source.isGroup() {
 		return true

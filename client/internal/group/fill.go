@@ -143,7 +143,7 @@ func (w *worker) putBack(batches ...*Batch) {
 // one leaves goes to the others.
 //
 // A call may be too small for all of them. The smallest then go first, so that a quiet partition does not wait for
-// backlogs. That could starve a backlog, so the next call goes by turns.
+// backlogs. That could starve a backlog, so the next call takes the partitions in round-robin order.
 func (w *worker) divide(batches []*Batch) {
 	if len(batches) == 0 {
 		return

@@ -51,7 +51,7 @@ func (e *letterError) Unwrap() error { return e.refusal }
 var errCallOver = &protocol.Error{Code: protocol.BadRequest, Detail: "the handler of this call has returned"}
 
 // letterDesk takes the failures that a handler reports during a call, from any goroutine. The loop waits for the handler
-// meanwhile, so whoever holds mu may use the loop's state.
+// meanwhile, so the goroutine that holds mu may use the loop's state.
 type letterDesk struct {
 	cancel context.CancelCauseFunc // immutable; ends the handler's context
 

@@ -2,8 +2,8 @@ package model
 
 import "time"
 
-// checkRealTime requires that a message which was confirmed before another was sent has the lower offset, whoever sent
-// them.
+// checkRealTime requires that a message which was confirmed before another was sent has the lower offset, even if
+// different producers sent them.
 func (s *Stream) checkRealTime(v *Verdict) {
 	for _, partition := range s.Log.partitions() {
 		var latest *Send // of the messages at lower offsets, the one that was sent last
