@@ -87,7 +87,7 @@ func TestTheReadmeAndTheManualHaveOneVerdict(t *testing.T) {
 func TestTheReadmeKeepsTheWorstLossOfAnyRow(t *testing.T) {
 	won := measured(t, "singles", map[string][]Turn{"kafka": turnsOf(100), "go": turnsOf(200)})
 	lost := measured(t, "singles", map[string][]Turn{"kafka": turnsOf(100), "go": turnsOf(10)})
-	requireAll(t, append(won, measuredEcho(t)...).summary(), "| the worst result: round trips | 200 msg/s | **2.00**× | **0.50**×, slower |")
+	requireAll(t, append(won, measuredEcho(t)...).summary(), "| the worst result of these columns: round trips | 200 msg/s | **2.00**× | **0.50**×, slower |")
 	for _, r := range []report{won, append(lost, measuredEcho(t)...)} {
 		if text := r.summary(); strings.Contains(text, "worst") {
 			t.Errorf("a line was added, although no other row is worse:\n%s", text)
@@ -107,7 +107,7 @@ func TestAHigherLatencyIsALoss(t *testing.T) {
 	r := measuredLatencies()
 	requireAll(t, r.latencies(), "| **0.25** |", "| **2.00**, slower |")
 	requireAll(t, r.targets(), "| 0.25 | ≤ 0.5 | reached |", "| 2.00 | ≤ 1 | **missed** |")
-	requireAll(t, r.summary(), "p99 latency at 30,000 × 1 KiB a second | 40.0 ms | **0.25**× | **2.00**×, slower |")
+	requireAll(t, r.summary(), "p99 latency (lower is better) at 30,000 × 1 KiB a second | 40.0 ms | **0.25**× | **2.00**×, slower |")
 }
 
 func TestTheReadmeOpensWithTheMillion(t *testing.T) {

@@ -29,6 +29,7 @@ func kafkaRows() []row {
 		batches(12).readingBack("reading batches").besideKafka().
 			aim(oneProcess, writeRate, 1.2).aim(oneProcess, readingRate, 0.9),
 		echo().besideKafka().aim(oneProcess, writeRate, 0.7),
+		smallStream().besideKafka(),
 		stream().besideKafka().
 			aim(oneProcess, writeCost, 1.2).aim(oneProcess, readingCost, 1).aim(oneProcess, readingRate, 1).
 			aim(goClient, readingRate, 2),

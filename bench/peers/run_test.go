@@ -250,7 +250,7 @@ func TestADisturbedTurnIsRepeatedAFixedNumberOfTimes(t *testing.T) {
 	}{
 		{1, []float64{0.09, 0}, 1, nil},
 		{1, []float64{0.4, stealLimit, 0.02, 0}, 3, nil},
-		{1, []float64{0.4, 0.2, 0.4, 0.4, 0.3, 0}, mostAttempts, errDisturbed},
+		{1, append(slices.Repeat([]float64{0.4}, mostAttempts), 0), mostAttempts, errDisturbed},
 		{0.5, []float64{0.4, 0}, 1, nil},
 	} {
 		r := &run{options: options{scale: test.scale}, log: t.Output()}

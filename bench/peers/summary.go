@@ -19,7 +19,7 @@ var headlines = []headline{
 	{"stream-1k", readingRate, "reading them back"},
 	{"production-stream-1k", writeRate, "writing them to three nodes with TLS"},
 	{"backlog", writeRate, "writing three times as much as memory holds"},
-	{"backlog", tailLatency, "p99 latency while a reader catches up from the disk"},
+	{"backlog", tailLatency, "p99 latency while a reader catches up from the disk (lower is better)"},
 }
 
 func (r report) find(row string) (m measuredRow, found bool) {
@@ -92,7 +92,7 @@ func (r report) worstLoss() (worst headline, found bool) {
 			for _, s := range []side{goClient, oneProcess} {
 				if c := m.compare(q, s, kafka.name); c.slower() && c.lead() < least {
 					least = c.lead()
-					worst, found = headline{m.name, q, "the worst result: " + m.describe(q)}, true
+					worst, found = headline{m.name, q, "the worst result of these columns: " + m.describe(q)}, true
 				}
 			}
 		}
@@ -107,7 +107,7 @@ func (r row) describe(q *quantity) string {
 	case readingRate:
 		text = r.readText
 	case tailLatency:
-		text = "p99 latency at " + text
+		text = "p99 latency (lower is better) at " + text
 	}
 	if r.secure {
 		text += ", on three nodes with TLS"
