@@ -24,6 +24,7 @@ type gateways struct {
 	name       string // of the workload
 	addrs      []string
 	inEachNode bool // the gateway at each address runs in the node with the same index
+	inProcess  bool // each gateway runs in the process of some node
 	newServer  newServer
 	running    context.Context // ends with the run
 	processes  []*gateway      // the latest at each address; only the loop of the faults changes it
@@ -68,6 +69,7 @@ func startGateways(e *workload.Env, name string, port int, newServer newServer) 
 		count = len(e.NodeIDs)
 		e.Reach("gateway in each node")
 	}
+	all.inProcess = all.inEachNode || e.On(name+".in_process", 25)
 	for i := range count {
 		all.addrs = append(all.addrs, fmt.Sprint("127.0.0.1:", port+i))
 	}
@@ -110,7 +112,7 @@ func (all *gateways) start(index int) (err error) {
 		},
 		NoRouting: e.On(all.name+".no_routing", 20),
 	}
-	if all.inEachNode || e.On(all.name+".in_process", 25) {
+	if all.inProcess {
 		config.Local = func(ctx context.Context, from *inproc.Origin) (net.Conn, error) {
 			return g.dialInMemory(ctx, first, from)
 		}
@@ -124,6 +126,8 @@ func (all *gateways) start(index int) (err error) {
 	}
 	if all.serverTLS != nil {
 		listener = tlsio.NewListener(listener, all.serverTLS, nil)
+	} else {
+		listener = watchedListener{listener, e}
 	}
 	log := slog.New(slog.NewTextHandler(g, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	if g.server, err = all.newServer(g, upstream.New(config), log); err != nil {

@@ -42,6 +42,7 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 		return err
 	}
 	w.alwaysConverts = settings.Get("compress") != 0
+	w.largeBatches = w.wantsLargeBatches()
 	// Four small producers share a connection to a standalone broker.
 	producers := workload.Pick(w.Choices, "kafka.producers", 70, 1, 2, 2, 5)
 	w.startProducers(producers, time.Duration(producers)*200*time.Millisecond)
@@ -78,7 +79,8 @@ func (w *kafkaWorkload) fetchOptions() []kgo.Opt {
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	}
-	if w.On("kafka.fetch_by_id", 60) {
+	// Under another client's name, franz-go would get no batch from a segment.
+	if !w.largeBatches && w.On("kafka.fetch_by_id", 60) {
 		// franz-go is offered this version only under the name of a client that needs it. With the minimum, it cannot fall back unnoticed.
 		byID := new(kversion.Versions)
 		byID.SetMaxKeyVersion(kmsg.Fetch.Int16(), 13)

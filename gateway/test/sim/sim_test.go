@@ -24,7 +24,7 @@ var requiredPaths = []string{
 
 	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",
 	"fetch by topic ID", "record that fits only as it was sent",
-	"unchanged batch", "unchanged batch, codec snappy",
+	"unchanged batch", "unchanged batch, codec snappy", "batch from a segment",
 	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
 	"commit beyond the end",
 

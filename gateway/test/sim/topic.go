@@ -37,6 +37,8 @@ type topic struct {
 
 	// largeRecords means that some records are within max_message_bytes only as gzip or zstd.
 	largeRecords bool
+	// largeBatches means that some records are large enough to be sent from their segment.
+	largeBatches bool
 	// varied means that values shrink little, so that compressed batches are large enough to be stored unchanged.
 	varied bool
 
@@ -155,6 +157,8 @@ func (t *topic) padding(rng *rand.Rand) string {
 	case t.largeRecords && rng.IntN(20) == 0:
 		t.Reach("record that fits only as it was sent")
 		return digests(rng, largeRecord)
+	case t.largeBatches && rng.IntN(20) == 0:
+		return digests(rng, segmentRecord)
 	case t.varied:
 		return variedText(rng)
 	}
