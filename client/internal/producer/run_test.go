@@ -27,3 +27,16 @@ func TestOnlyTheFrameThatIsSentGetsAChecksum(t *testing.T) {
 	require.False(t, send(b, 0).LZ4(), "a retry after the topic has turned compression off")
 	require.False(t, send(batchOf(10), protocol.OpenedLZ4).LZ4(), "a batch that does not shrink")
 }
+
+func TestABatchIsSentWithProducerFieldsOnlyIfItHasANumber(t *testing.T) {
+	for _, numbered := range []bool{false, true} {
+		for _, codecs := range []uint32{0, protocol.OpenedLZ4} {
+			b := &batch{numbered: numbered}
+			b.frame.Prelude.Flags = protocol.FlagProducer // room for a number, as in every new batch
+			require.NoError(t, b.put(&Message{Value: make([]byte, 1000)}, nil, entry{}, 1000))
+			r := produceRun{batches: []*batch{b}, codecs: codecs}
+			r.seal()
+			require.Equal(t, numbered, r.Frames[0].Prelude().Flags&protocol.FlagProducer != 0, "codecs %d", codecs)
+		}
+	}
+}
