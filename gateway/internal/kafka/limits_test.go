@@ -349,3 +349,24 @@ func TestLimitsDoNotBlameAClientWhoseRequestWaitsToBeDecoded(t *testing.T) {
 		requireStoredAt(t, 0, s.produced())
 	})
 }
+
+func TestLimitsDecodeALargeRequestOnlyOnceItsExpansionIsReserved(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const topics = 2 * smallRequest
+		body := (&kmsg.MetadataRequest{Topics: make([]kmsg.MetadataRequestTopic, topics)}).AppendTo(nil)
+		s, q := start(t).gateways[0].Server, new(kmsg.MetadataRequest)
+		x := &exchange{conn: &conn{server: s, closing: t.Context()}, q: q}
+		s.memory.add(DefaultMemory + 1)
+
+		decoded := make(chan error, 1)
+		go func() { decoded <- x.decode(body) }()
+		synctest.Wait()
+		require.Zero(t, len(q.Topics), "the budget is full")
+
+		s.memory.add(-DefaultMemory - 1)
+		require.NoError(t, <-decoded)
+		require.Equal(t, topics, len(q.Topics))
+		require.Equal(t, topics*itemSize, x.charged, "only the items stay reserved")
+		x.release()
+	})
+}
