@@ -133,9 +133,7 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}
-	if httpOrigin(nc) == nil { // the HTTP API joins the publishes of its clients itself
-		c.loop.source, _ = nc.(socket.PollSource)
-	}
+	c.loop.init(nc)
 	return c
 }
 
@@ -416,7 +414,7 @@ func (c *conn) filled(n int) {
 	if c.cluster != nil {
 		c.cluster.refreshed = false
 	}
-	if len(c.in.Bytes()) > maxLoopRead {
+	if len(c.in.Bytes()) > c.loop.maxRead {
 		c.loop.seen |= otherTraffic
 	}
 	now := c.server.tick.Load()

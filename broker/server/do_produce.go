@@ -236,7 +236,7 @@ func (c *conn) addRun(r *producedRun) {
 	// The kind decides whether a publish loop may serve the connection. A loop serves many connections, so whatever
 	// would hold up the others stays with the connection's own reader.
 	part := r.handle.part
-	largeRead := c.appendDue || c.runBytes > maxLoopRead
+	largeRead := c.appendDue || c.runBytes > c.loop.maxRead
 	switch {
 	case largeRead, part.HasSchema(), part.AsksOthers(&r.run): // validating, and asking other partitions for IDs, is slow
 		c.loop.seen |= otherTraffic

@@ -1,8 +1,10 @@
 package server
 
 import (
+	"net"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/broker/server/inproc"
 	"github.com/millrace-mq/millrace/broker/server/socket"
 )
 
@@ -33,15 +35,30 @@ const (
 // everything that the reader owns otherwise. Only one of them reads at a time, and both use the same ack queues, so runs
 // and acks keep their order.
 type loopState struct {
-	source socket.PollSource // immutable; nil = the connection stays with its reader
-	back   chan handBack     // capacity 1; made at the first join
-	idle   atomic.Bool       // a loop has the connection, and all that was read is processed
+	source  socket.PollSource // immutable; nil = the connection stays with its reader
+	maxRead int               // immutable; see maxLoopRead
+	back    chan handBack     // capacity 1; made at the first join
+	idle    atomic.Bool       // a loop has the connection, and all that was read is processed
 
 	// owned by the reader
 	seen      traffic // of the current read
 	last      traffic // of the reads that streak counts
 	streak    int     // consecutive reads with the same traffic
 	joinDelay int     // length that streak must exceed before the connection joins a loop
+}
+
+// init decides whether a loop may serve nc, and up to which size of a read.
+func (s *loopState) init(nc net.Conn) {
+	s.maxRead = maxLoopRead
+	if httpOrigin(nc) != nil { // the HTTP API joins the publishes of its clients itself
+		return
+	}
+	s.source, _ = nc.(socket.PollSource)
+	// While a loop flushes, a socket collects a producer's next requests, but a pipe only what fits into its buffer. With
+	// more than that in flight, each request would wait for the flushes of all earlier ones.
+	if _, isPipe := nc.(*inproc.Conn); isPipe {
+		s.maxRead = inproc.PipeBuffer
+	}
 }
 
 // handBack is a loop's message to a reader that gets its connection back.

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// pipeBuffer is the most bytes that wait in a pipe without blocking their writer.
-const pipeBuffer = 16 << 10
+// PipeBuffer is the most bytes that wait in a pipe without blocking their writer.
+const PipeBuffer = 16 << 10
 
 // Pipe is one end of a connection in memory. Unlike net.Pipe it buffers small writes, so a request and its response
 // each wake one goroutine once. A larger write is not copied, and waits for the reader.
@@ -147,7 +147,7 @@ func (s *stream) writeErr() error {
 func (p *Pipe) TryWrite(parts ...[]byte) bool {
 	s := p.out
 	s.mu.Lock()
-	fits := !s.writing && len(s.buffer)+sizeOf(parts) <= pipeBuffer && s.writeErr() == nil
+	fits := !s.writing && len(s.buffer)+sizeOf(parts) <= PipeBuffer && s.writeErr() == nil
 	if fits {
 		for _, part := range parts {
 			s.buffer = append(s.buffer, part...)

@@ -25,7 +25,7 @@ func TestEveryKindOfWriteArrivesInOrder(t *testing.T) {
 			failed <- writeInPieces(near, want, rand.New(rand.NewPCG(1, 2)))
 		}()
 		var got []byte
-		rng, buffer := rand.New(rand.NewPCG(3, 4)), make([]byte, 3*pipeBuffer)
+		rng, buffer := rand.New(rand.NewPCG(3, 4)), make([]byte, 3*PipeBuffer)
 		for {
 			n, err := far.Read(buffer[:1+rng.IntN(len(buffer))])
 			if err == io.EOF {
@@ -41,7 +41,7 @@ func TestEveryKindOfWriteArrivesInOrder(t *testing.T) {
 
 func writeInPieces(p *Pipe, rest []byte, rng *rand.Rand) (err error) {
 	for len(rest) > 0 && err == nil {
-		piece := rest[:min(len(rest), rng.IntN(2*pipeBuffer))]
+		piece := rest[:min(len(rest), rng.IntN(2*PipeBuffer))]
 		rest = rest[len(piece):]
 		switch rng.IntN(3) {
 		case 0:
@@ -71,7 +71,7 @@ func TestAReaderThatWaitsOnlyForNotifyGetsEveryWrite(t *testing.T) {
 		}()
 		far.Notify(func() { concurrent.Wake(ready) })
 		var got []byte
-		buffer := make([]byte, pipeBuffer/3)
+		buffer := make([]byte, PipeBuffer/3)
 		for range ready {
 			n, err := far.ReadNow(buffer)
 			if err == io.EOF {

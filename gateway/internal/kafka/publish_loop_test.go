@@ -81,7 +81,7 @@ func TestAPublishLoopKeepsTheOrderOfAProducersRequests(t *testing.T) {
 			}
 			var want []string
 			sequence := int32(0)
-			// The paddings are for the pipe's buffer, for a direct read from the gateway, and for no loop.
+			// The larger paddings make the connection leave the loop.
 			for _, padding := range []int{0, 20 << 10, 100 << 10} {
 				want = append(want, s.joinLoop(e.broker.Server)...)
 				values := slices.Concat(numbers(0, 3, 0), numbers(3, 4, padding), numbers(4, 7, 0))
@@ -100,6 +100,20 @@ func TestAPublishLoopKeepsTheOrderOfAProducersRequests(t *testing.T) {
 			e.requireNoMemoryInUse()
 		})
 	}
+}
+
+// A loop would flush once for each of this producer's requests, because only one can wait in the pipe.
+func TestNoPublishLoopServesRequestsThatExceedThePipesBuffer(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startInNode(t, nil)
+		s := e.socket()
+		s.joinLoop(e.broker.Server)
+		require.EqualValues(t, 1, nodeStat(e.broker.Server, "loop_connections"))
+		for range 3 {
+			require.Zero(t, s.produce(batchWith(numbers(0, 1, inproc.PipeBuffer)...)).ErrorCode)
+			require.Zero(t, nodeStat(e.broker.Server, "loop_connections"))
+		}
+	})
 }
 
 func TestAPublishLoopServesConcurrentProducersWithoutAPool(t *testing.T) {
