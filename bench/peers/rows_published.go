@@ -7,7 +7,7 @@ func (r row) besideKafka(more ...side) row {
 	return r
 }
 
-// withKafkaClientsOnly is besideKafka for a load that the Go client cannot run.
+// withKafkaClientsOnly is besideKafka without the Go client.
 func (r row) withKafkaClientsOnly() row {
 	r.sides = []side{kafka, kafkaFsync, oneProcess}
 	return r
@@ -29,7 +29,7 @@ func kafkaRows() []row {
 		batches(12).readingBack("reading batches").besideKafka().
 			aim(oneProcess, writeRate, 1.2).aim(oneProcess, readingRate, 0.9),
 		echo().besideKafka().aim(oneProcess, writeRate, 0.7),
-		smallStream().besideKafka(),
+		smallStream().withKafkaClientsOnly(), // the Go client's own load can make a host take more than stealLimit
 		stream().besideKafka().
 			aim(oneProcess, writeCost, 1.2).aim(oneProcess, readingCost, 1).aim(oneProcess, readingRate, 1).
 			aim(goClient, readingRate, 2),

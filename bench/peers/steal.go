@@ -11,7 +11,7 @@ import (
 // The rule for a virtual machine whose host is busy. It looks neither at the side nor at the result of a turn.
 const (
 	stealLimit   = 0.1 // a turn is void if the host took this share of the machine's CPU time
-	mostAttempts = 20  // at one turn; the host can stay busy for minutes
+	mostAttempts = 10  // at one turn
 )
 
 var errDisturbed = errors.New("the host took much of the CPU time in a measured turn; repeat the row when the host is quiet")
