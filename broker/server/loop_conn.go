@@ -13,6 +13,9 @@ const (
 	// anyway, and its reader can verify it on another core.
 	maxLoopRead = 64 << 10
 
+	// waitingRequests is how many requests a Kafka producer sends while its first is flushed; it has five in flight.
+	waitingRequests = 4
+
 	// Moving a connection into a loop and back costs several system calls. A connection that leaves a loop within
 	// shortStay reads must wait twice as many reads before it joins again, up to maxJoinDelay.
 	shortStay    = 16
@@ -54,10 +57,10 @@ func (s *loopState) init(nc net.Conn) {
 		return
 	}
 	s.source, _ = nc.(socket.PollSource)
-	// While a loop flushes, a socket collects a producer's next requests, but a pipe only what fits into its buffer. With
-	// more than that in flight, each request would wait for the flushes of all earlier ones.
+	// While a loop flushes, a socket collects a producer's next requests, but a pipe only what fits into its buffer. Any
+	// further request would wait for a flush of its own.
 	if _, isPipe := nc.(*inproc.Conn); isPipe {
-		s.maxRead = inproc.PipeBuffer
+		s.maxRead = inproc.PipeBuffer / waitingRequests
 	}
 }
 
